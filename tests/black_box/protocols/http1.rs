@@ -68,7 +68,7 @@ const OWN: [&str; 5] =
     ["Date:", "X-Etcd-Index:", "X-Raft-Index:", "X-Raft-Term:", "X-Etcd-Cluster-Id:"];
 
 fn start(program: &Path) -> (Cluster, String) {
-    Cluster::alone(program, "http1", &[("enable-v2", "true")])
+    Cluster::alone(program, "http1", &[("enable-v2", "true"), ("cors", "'*'")])
 }
 
 /// Sends `request` and `LAST`. Returns the normalized lines received until the server closes the

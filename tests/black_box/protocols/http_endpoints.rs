@@ -82,7 +82,8 @@ fn ask(
 /// quote. Probes and monitors rely on `/livez`, `/readyz` and `/debug/vars`.
 #[test]
 fn every_method_and_path_matches_etcd() {
-    let (_server, url) = Cluster::alone_by_flags(&subject_etcd(), "http", &[]);
+    // That is etcd's default.
+    let (_server, url) = Cluster::alone_by_flags(&subject_etcd(), "http", &[("cors", "*")]);
     let get = |path: &str| ask(&url, "GET", path, "h", &[]);
     let refused = ask(&url, "POST", "/health", "h", &[]);
     assert_eq!(refused.status, "HTTP/1.1 405 Method Not Allowed");
@@ -165,7 +166,9 @@ fn cross_origin_writes_are_rejected() {
             assert!(is_refused(&[("Origin", origin)]), "{method} {path} from {origin}");
         }
         assert!(!is_refused(&[]) && !is_refused(&[("Origin", "http://a:1")]));
-        assert!(!is_refused(&[("Origin", "http://h:1")]), "the console");
+        assert!(is_refused(&[("Origin", "http://h:1")]), "a name that may be rebound");
+        let console = [headers, &[("Origin", "http://localhost:1")]].concat();
+        assert!(!ask(&url, method, path, "localhost:1", &console).status.contains("403"));
         assert!(!is_refused(&[("Origin", "https://proxy"), ("Sec-Fetch-Site", "same-origin")]));
     }
 }

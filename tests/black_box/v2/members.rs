@@ -26,7 +26,8 @@ fn v2_membership_changes_match_etcd() {
 
 /// Runs the scenario, and returns the responses with placeholders for IDs and URLs.
 fn scenario(program: &Path) -> Vec<String> {
-    let cluster = Cluster::start_with(program, MEMBERS, "v2-members", &[("enable-v2", "true")]);
+    let settings = [("enable-v2", "true"), ("cors", "'*'")];
+    let cluster = Cluster::start_with(program, MEMBERS, "v2-members", &settings);
     let mut scenario = MembersScenario::new(&cluster);
     scenario.everywhere("GET", "/v2/members");
     scenario.everywhere("GET", "/v2/members/leader");

@@ -344,6 +344,7 @@ fn v2_writes_are_rejected_while_a_member_lacks_v2_support() {
     }
     ctl.ok(&["put", "a", "1"]);
     // After the last etcd member migrates, v2 writes succeed.
+    cluster.members[2].set("enable-v2", "true");
     cluster.switch(2, &programs::subject_etcd());
     for url in &urls {
         let put = || http("PUT", url, "/v2/keys/a", "value=1").expect("a response");

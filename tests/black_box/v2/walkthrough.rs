@@ -60,6 +60,8 @@ fn session(tool: &Path, logger: &[(&'static str, &str)], alone: &[&[&str]]) {
 
     let leader = tool.leader(&cluster, 0);
     let other = 1 - leader;
+    // The README's quick start may have come first.
+    cluster.ctl(0).ok(&["put", "greeting", "hello"]);
     assert_eq!(tool.ok(other, &["set", "/ts/test/name", "ts1"]), "ts1\n");
     tool.until(leader, &["get", "/ts/test/name"], "ts1\n");
 

@@ -38,7 +38,7 @@ impl Twin {
         let mut member = Member::single_member(home, "twin");
         member.initial_cluster = format!("twin={peer_url}");
         peer_url.clone_into(&mut member.advertised_peer_url);
-        member.settings.push(("enable-v2", "true".to_owned()));
+        member.set_all(&[("enable-v2", "true"), ("cors", "'*'")]);
         let server = Server::start(&member.launch(program, home));
         let server = server.unwrap_or_else(|error| panic!("{}: {error}", home.display()));
         let connection = Connection::new(&member.client_url);

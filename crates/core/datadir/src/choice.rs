@@ -112,6 +112,22 @@ pub fn spend_force(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Forced.set(fs, dir)
 }
 
+/// Records that the cluster's data has come from etcd.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn mark_from_etcd(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::FromEtcd.set(fs, dir)
+}
+
+/// Undoes [`mark_from_etcd`].
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn unmark_from_etcd(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
+    Marker::FromEtcd.clear(fs, dir)
+}
+
 /// Records that `--initial-root-password-file` has yet to take effect.
 ///
 /// # Errors

@@ -45,11 +45,13 @@ pub enum Marker {
     Tombstone,
     /// The member was forced while its cluster worked. Only earlier releases write this.
     Conceded,
+    /// The cluster's data has come from etcd, so the v2 API is off by default.
+    FromEtcd,
 }
 
 impl Marker {
     /// All markers.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::LogBegun,
         Self::Corrupt,
         Self::Rebuild,
@@ -66,6 +68,7 @@ impl Marker {
         Self::Chosen,
         Self::Tombstone,
         Self::Conceded,
+        Self::FromEtcd,
     ];
 
     /// Returns the marker's file name.
@@ -88,6 +91,7 @@ impl Marker {
             Self::Chosen => "chosen",
             Self::Tombstone => "tombstone",
             Self::Conceded => "conceded",
+            Self::FromEtcd => "from-etcd",
         }
     }
 

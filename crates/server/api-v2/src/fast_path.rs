@@ -65,7 +65,7 @@ impl V2Service {
         let key = plain_key(target)?;
         let setting = self.auth_setting();
         let is_open = setting != Some(true) && !headers.contains_key(AUTHORIZATION);
-        if !is_open || self.requires_v3_login() || !self.config.enable_v2 {
+        if !is_open || self.requires_v3_login() || !self.is_enabled() {
             return None;
         }
 

@@ -4,8 +4,7 @@
 //!
 //! | request | by default | with an explicit `--enable-v2` |
 //! |---|---|---|
-//! | read or watch keys | a v3 or v2 user with v2 permission, or v3 root | v2 permission |
-//! | write keys | v3 root | v2 permission |
+//! | read, watch or write keys | v3 root | v2 permission |
 //! | list members, read statistics | a v3 user | nothing |
 //! | manage v2 users and roles | v3 root | v3 root, or v2 root if v2 authentication is on |
 //! | change members | v3 root | v3 root |
@@ -118,34 +117,38 @@ impl V2Service {
         is_enabled
     }
 
+    /// Returns whether the member serves the v2 API. etcd's is off by default, so its data may have
+    /// v2 keys that its operator has closed.
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.config.v2_is_explicit || (self.config.enable_v2 && !self.member.is_from_etcd())
+    }
+
     fn has_v3_auth(&self) -> bool {
         self.member.peek().auth().is_enabled()
     }
 
+    /// Returns the v3 user, if the request needs one.
     pub(crate) async fn authorize_key(
         &self,
         guards: &dyn RequestGuards,
         parts: &Parts,
         key: &[u8],
         recursive: bool,
-    ) -> Result<(), KeyDenial> {
+    ) -> Result<Option<RequestUser>, KeyDenial> {
         if self.requires_v3_login() {
+            let root = self.require_root(guards, parts).await.ok_or(KeyDenial::Credentials)?;
             if !matches!(parts.method, Method::GET | Method::HEAD) {
-                let root = self.require_root(guards, parts).await.ok_or(KeyDenial::Credentials)?;
-                return guards.throttle(&root).map_err(KeyDenial::Limit);
+                guards.throttle(&root).map_err(KeyDenial::Limit)?;
             }
-            let has_v2_auth = self.auth_setting() == Some(true);
-            if has_v2_auth && self.try_root(guards, parts).await {
-                return Ok(());
-            }
-            // `may_access_key` verifies the password of a v2 user.
-            let is_v2_login = has_v2_auth && password(parts).is_some();
-            if !is_v2_login && self.require_user(guards, parts).await.is_none() {
-                return Err(KeyDenial::Credentials);
-            }
+            return Ok(Some(root));
         }
         let is_allowed = self.may_access_key(parts, key, recursive).await;
-        if is_allowed { Ok(()) } else { Err(KeyDenial::Credentials) }
+        if is_allowed { Ok(None) } else { Err(KeyDenial::Credentials) }
+    }
+
+    /// Returns whether v3 authentication still allows a watch that `user` has started.
+    pub(crate) fn may_keep_watching(&self, user: Option<&RequestUser>) -> bool {
+        !self.requires_v3_login() || user.is_some_and(|user| self.is_root(user))
     }
 
     /// Returns whether the request may list members and read statistics.

@@ -14,7 +14,7 @@ use http::{Method, Response, StatusCode};
 use quoin_api::etcdserverpb::Request;
 use quoin_api::rpc::WITHDRAWN_MESSAGE;
 use quoin_gocompat::{Base, parse_bool, parse_uint};
-use quoin_store::{V2Action, V2Event, V2WatchOptions};
+use quoin_store::{RequestUser, V2Action, V2Event, V2WatchOptions};
 use tonic::body::Body;
 
 use super::error::{KeyError, KeyErrorCode};
@@ -87,17 +87,18 @@ where
     let KeyRequest { request, no_value_on_success } = parse(&parts.method, key, &form, now_ns())?;
     let recursive = request.recursive;
     audit::update(|record| record.flag("recursive", recursive).flag("wait", request.wait));
-    v2.authorize_key(guards, parts, key, recursive).await.map_err(|denial| match denial {
-        KeyDenial::Credentials => {
-            KeyError::request(KeyErrorCode::Unauthorized, "Insufficient credentials")
-        }
-        KeyDenial::Limit(error) => KeyError::rejected(error),
-    })?;
+    let user =
+        v2.authorize_key(guards, parts, key, recursive).await.map_err(|denial| match denial {
+            KeyDenial::Credentials => {
+                KeyError::request(KeyErrorCode::Unauthorized, "Insufficient credentials")
+            }
+            KeyDenial::Limit(error) => KeyError::rejected(error),
+        })?;
     check_created_paths(&request)?;
     let output = if matches!(request.method.as_str(), "GET" | "HEAD") {
         if request.wait {
             let Request { path, recursive, stream, since, .. } = request;
-            return watch(v2, V2WatchOptions { path, recursive, stream, since });
+            return watch(v2, V2WatchOptions { path, recursive, stream, since }, user);
         }
         v2.read_listed(&request.path, recursive).await.map(V2Output::Read)
     } else {
@@ -279,11 +280,13 @@ async fn listing_response(
 }
 
 /// Starts a watch. The response headers are sent immediately, and the body waits for an event.
-fn watch(v2: &Arc<V2Service>, options: V2WatchOptions) -> Result<Response<Body>, KeyError> {
+fn watch(
+    v2: &Arc<V2Service>,
+    options: V2WatchOptions,
+    user: Option<RequestUser>,
+) -> Result<Response<Body>, KeyError> {
     let mut watching = v2.watchers.watch(options).map_err(KeyError::without_prefix)?;
-    if !v2.requires_v3_login() {
-        watching.anonymous_on = Some(Arc::clone(v2));
-    }
+    watching.guard = Some((Arc::clone(v2), user));
 
     let index = watching.start_index;
     let mut response = Response::new(Body::new(watching));

@@ -66,7 +66,7 @@ impl V2Service {
         B: hyper::body::Body<Data = Bytes>,
         B::Error: std::fmt::Display,
     {
-        if !self.config.enable_v2 {
+        if !self.is_enabled() {
             return not_found();
         }
         let (parts, body) = request.into_parts();

@@ -25,8 +25,8 @@ use parking_lot::{Mutex, MutexGuard};
 use quoin_api::error::Error;
 use quoin_runtime::NodeHandle;
 use quoin_store::{
-    V2Changes, V2Delivery, V2Event, V2Notice, V2Store, V2Watch, V2WatchHub, V2WatchOptions,
-    V2WatcherId,
+    RequestUser, V2Changes, V2Delivery, V2Event, V2Notice, V2Store, V2Watch, V2WatchHub,
+    V2WatchOptions, V2WatcherId,
 };
 use tokio::sync::Notify;
 
@@ -105,8 +105,8 @@ pub(crate) struct V2WatchBody {
     /// The v2 index at which the watch started.
     pub(super) start_index: u64,
     queue: Arc<Mutex<WatcherQueue>>,
-    /// Set if the watch started without a login. It closes once this service requires one.
-    pub(super) anonymous_on: Option<Arc<V2Service>>,
+    /// The service and the v3 user of the watch, which closes once that user is not allowed.
+    pub(super) guard: Option<(Arc<V2Service>, Option<RequestUser>)>,
     /// The registration to remove on drop.
     registered: Option<(Arc<V2Watchers>, V2WatcherId)>,
 }
@@ -240,7 +240,7 @@ impl V2Watchers {
         }
 
         let registered = id.map(|id| (Arc::clone(self), id));
-        Ok(V2WatchBody { start_index, queue, anonymous_on: None, registered })
+        Ok(V2WatchBody { start_index, queue, guard: None, registered })
     }
 
     /// Closes all watchers whenever `member` withdraws from service, so that their clients move
@@ -365,7 +365,7 @@ impl HttpBody for V2WatchBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if self.anonymous_on.as_ref().is_some_and(|v2| v2.requires_v3_login()) {
+        if self.guard.as_ref().is_some_and(|(v2, user)| !v2.may_keep_watching(user.as_ref())) {
             return Poll::Ready(None);
         }
 

@@ -424,7 +424,7 @@ settings! {
             "Minimum TLS version: TLS1.2 or TLS1.3.";
         "tls-max-version" tls_max_version: String = String::new(),
             "Maximum TLS version: TLS1.2 or TLS1.3. Empty means the newest supported version.";
-        "cors" cors: Origins = Origins::any(),
+        "cors" cors: Origins = Origins::default(),
             "Comma-separated origins allowed to make cross-origin (CORS) requests from a \
              browser. * allows all origins.";
         "host-whitelist" host_whitelist: Hosts = Hosts::any(),
@@ -609,9 +609,9 @@ settings! {
     }
     "Legacy" {
         "enable-v2" enable_v2: bool = true,
-            "Serve the etcd v2 API. If this flag is set to true explicitly, v2 keys are \
-             protected only by v2 authentication, even while v3 authentication is \
-             enabled.";
+            "Serve the etcd v2 API. Unless this flag is set, the API is off for data from etcd \
+             and with --enable-grpc-gateway=false, and needs root under v3 authentication. With \
+             the flag, only v2 authentication protects v2 keys.";
     }
     "Unsafe" {
         "force-new-cluster" force_new_cluster: bool = false,

@@ -22,8 +22,8 @@ impl Config {
         Ok(())
     }
 
-    /// Disables the v2 API if the stage requires it. Fails if `--enable-v2` was also set
-    /// explicitly.
+    /// Disables the v2 API if the stage requires it, or by default if the JSON gateway is off.
+    /// Fails if the stage contradicts an explicit `--enable-v2`.
     pub(crate) fn apply_v2_deprecation(&mut self) -> Result<(), String> {
         if self.is_v2_deprecated() {
             if self.v2_is_explicit {
@@ -34,6 +34,7 @@ impl Config {
             }
             self.enable_v2 = false;
         }
+        self.enable_v2 &= self.v2_is_explicit || self.enable_grpc_gateway;
         Ok(())
     }
 

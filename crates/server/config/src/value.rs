@@ -329,7 +329,7 @@ impl Setting for Hosts {
 }
 
 /// The allowed CORS origins: URLs, or `*` for any origin.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origins(pub BTreeSet<String>);
 
 impl Origins {
@@ -338,9 +338,9 @@ impl Origins {
         Self(BTreeSet::from(["*".to_owned()]))
     }
 
-    /// Returns whether every origin is allowed, that is, the set is empty or contains `*`.
+    /// Returns whether every origin is allowed.
     pub fn allows_all(&self) -> bool {
-        self.0.is_empty() || self.0.contains("*")
+        self.0.contains("*")
     }
 }
 

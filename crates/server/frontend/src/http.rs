@@ -17,6 +17,7 @@ mod vars;
 pub use listen::MetricsServer;
 
 use std::io::Write as _;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -179,9 +180,9 @@ pub(crate) async fn try_v2_fast_path(
     body: &[u8],
 ) -> Option<FastPathResponse> {
     let config = &services.config;
-    // The fast path has fixed CORS headers, and leaves rejections to the general path.
-    let is_eligible =
-        config.cors.allows_all() && config.host_whitelist.allows(host(target, headers));
+    // The fast path has fixed CORS headers or none, and leaves rejections to the general path.
+    let has_fixed_headers = config.cors.allows_all() || !headers.contains_key(ORIGIN);
+    let is_eligible = has_fixed_headers && config.host_whitelist.allows(host(target, headers));
     if !is_eligible {
         return None;
     }
@@ -287,12 +288,22 @@ pub(crate) fn reject_origin(
     let is_same_origin =
         origin.split_once("://").is_some_and(|(_, it)| it == authority(target, headers))
             || headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
-    if is_same_origin || config.cors.allows_all() || config.cors.0.contains(origin) {
+    let is_own_page = is_same_origin && !may_be_rebound(config, origin, host(target, headers));
+    if is_own_page || config.cors.allows_all() || config.cors.0.contains(origin) {
         return None;
     }
 
     let body = format!("etcd: the Origin {origin:?} of this request is not in --cors\n");
     Some(failure(StatusCode::FORBIDDEN, &body))
+}
+
+/// Returns whether a page may have this member's origin only because its site has pointed its own
+/// name at this address. TLS prevents that, and so does a name that the configuration has.
+fn may_be_rebound(config: &Config, origin: &str, host: &str) -> bool {
+    let is_address = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
+    let is_advertised = config.advertise_client_urls.iter().any(|url| url.host() == host);
+    let is_known = host == "localhost" || is_advertised || config.host_whitelist.0.contains(host);
+    !(origin.starts_with("https://") || is_address || is_known)
 }
 
 /// Rejects a gateway request with a client certificate that has a common name, while authentication

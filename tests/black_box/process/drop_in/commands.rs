@@ -165,7 +165,8 @@ fn v2_data_is_backed_up_live_and_detected_before_v2_deprecation() {
         drop(server);
 
         let start = |stage: &str| {
-            let settings = vec![("v2-deprecation", stage.to_owned())];
+            let mut settings = vec![("v2-deprecation", stage.to_owned())];
+            settings.extend((stage == "not-yet").then(|| ("enable-v2", "true".to_owned())));
             Server::start(
                 &Member { settings, ..member.clone() }.launch(&subject_etcd(), dir.path()),
             )

@@ -53,7 +53,7 @@ async fn v2_keys_require_a_v3_login_by_default() {
         ("tenant:secret", "PUT /v2/keys/a value=1", 401),
         (V3_ROOT, "PUT /v2/keys/a value=1", 201),
         (ANONYMOUS, "GET /v2/keys/a", 401),
-        ("tenant:secret", "GET /v2/keys/a", 200),
+        ("tenant:secret", "GET /v2/keys/a", 401),
         ("stranger:secret", "GET /v2/members", 200),
         (ANONYMOUS, CREATE_ROOT, 401),
         (V3_ROOT, CREATE_ROOT, 201),
@@ -66,7 +66,7 @@ async fn v2_keys_require_a_v3_login_by_default() {
         (V2_ROOT, "DELETE /v2/auth/enable", 401),
         (V3_ROOT, forbid_guests, 200),
         (ANONYMOUS, "GET /v2/keys/a", 401),
-        (V2_ROOT, "GET /v2/keys/a", 200),
+        (V2_ROOT, "GET /v2/keys/a", 401),
         (V3_ROOT, "GET /v2/keys/a", 200),
     ];
     check(&stack.url, &steps);

@@ -25,6 +25,9 @@ pub struct MemberReport {
     pub evidence: Option<HealthEvidence>,
     /// Whether it has `CompactHashCheck`. `None` for etcd and older releases.
     pub(crate) checks_compactions: Option<bool>,
+    /// Whether its data has come from etcd. A member that joins later learns that from its peers.
+    #[serde(default)]
+    pub(crate) is_from_etcd: bool,
     /// Whether its disk budget is under pressure. A header carries this.
     #[serde(skip)]
     pub(crate) lacks_space: bool,
@@ -66,7 +69,13 @@ struct MemberStateFields {
 
 impl From<MemberState> for MemberReport {
     fn from(state: MemberState) -> Self {
-        Self { state, evidence: None, checks_compactions: None, lacks_space: false }
+        Self {
+            state,
+            evidence: None,
+            checks_compactions: None,
+            is_from_etcd: false,
+            lacks_space: false,
+        }
     }
 }
 

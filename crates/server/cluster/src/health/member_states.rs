@@ -94,7 +94,8 @@ impl MemberStates {
         let lacks_space = member.space.pressure() != Pressure::Ample;
         let checks_compactions = Some(member.hashes.has_check());
         let evidence = Some(self.sources.gather());
-        MemberReport { state, evidence, checks_compactions, lacks_space }
+        let is_from_etcd = member.is_from_etcd();
+        MemberReport { state, evidence, checks_compactions, is_from_etcd, lacks_space }
     }
 
     /// Returns each member with its state, from a round that completed after this call started.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -183,6 +184,12 @@ impl PeerView {
     async fn fetch(&self, peer: &Member) -> Result<MemberReport, ReportFailure> {
         let report = member_report::fetch(&self.dialer, self.member.cluster_id, peer).await?;
         self.versions.lock().extend(PeerVersion::of(&report).map(|version| (peer.id, version)));
+
+        // Only a newcomer follows its peers, so that no member stops serving v2 to its clients.
+        let is_from_etcd = report.is_from_etcd || report.state.quoin_version.is_empty();
+        if is_from_etcd && self.member.is_newcomer.load(Ordering::Relaxed) {
+            self.member.set_from_etcd();
+        }
         Ok(report)
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use quoin_datadir::choice::mark_from_etcd;
 use quoin_datadir::kept_directories;
 use quoin_log as log;
 use quoin_node::life::{Life, LifeAction, LifeStage, LifeVerdict, OwnSide, OwnStart, SurveyFacts};
@@ -58,13 +59,19 @@ struct SurveyEffects {
     /// The last action that has proposed an entry. The next round repeats one that has to wait.
     proposal: Option<JoinHandle<()>>,
     has_logged_block: bool,
+    /// Whether the member's files record that its data has come from etcd.
+    has_marked_origin: bool,
 }
 
 /// Surveys the peers until the member must stop or restart. Its node must have started with
 /// [`SurveyFacts::PENDING`].
 pub(crate) async fn run(peers: Arc<Peers>, view: Arc<PeerView>, dialer: Dialer, start: OwnStart) {
-    let effects =
-        SurveyEffects { facts: SurveyFacts::PENDING, proposal: None, has_logged_block: false };
+    let effects = SurveyEffects {
+        facts: SurveyFacts::PENDING,
+        proposal: None,
+        has_logged_block: false,
+        has_marked_origin: false,
+    };
     let surveyor = RunningSurveyor {
         round: Mutex::new(RoundStart::now(&peers)),
         effects: Mutex::new(effects),
@@ -225,6 +232,12 @@ impl RunningSurveyor {
         {
             rebuild::log_block(&self.peers, cause, block);
             effects.has_logged_block = true;
+        }
+
+        if member.is_from_etcd() && !std::mem::replace(&mut effects.has_marked_origin, true) {
+            // After a failure, the next start learns it from the peers again.
+            let peers = Arc::clone(&self.peers);
+            tokio::task::spawn_blocking(move || mark_from_etcd(&*peers.fs, &peers.dir).ok());
         }
 
         match &verdict.action {

@@ -191,8 +191,10 @@ impl Http1Connection {
             HandlerOutput::Key(reply) => {
                 let keeps_alive = !self.is_stopping();
                 let cluster_id = self.cluster_id();
+                let is_open = self.router.config.cors.allows_all();
                 with_date(|date| {
-                    v2_response::write(&reply, cluster_id, date, keeps_alive, &mut self.output)
+                    let out = &mut self.output;
+                    v2_response::write(&reply, cluster_id, date, is_open, keeps_alive, out)
                 });
                 self.flush().await?;
                 return Ok(keeps_alive);

@@ -4,6 +4,7 @@
 //! messages. [`Disconnect`] stops it again if a later step fails.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quoin_api_v2::V2Watchers;
 use quoin_auth::Authenticator;
@@ -13,6 +14,7 @@ use quoin_cluster::wall_clock::now_ms;
 use quoin_cluster::witness::WitnessClient;
 use quoin_cluster::{MemberChanges, PeerView, Peers, SendRate, StateMonitor, join};
 use quoin_config::{Config, Feature, url_strings, version};
+use quoin_datadir::Marker;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::etcd_db::EtcdDb;
 use quoin_datadir::{DataDir, Rebuild};
@@ -109,6 +111,10 @@ impl RunningMember {
 
         let fs = budget.fs(Writer::Store);
         let dir = db.dir().clone();
+        if Marker::FromEtcd.is_set(fs.as_ref(), &dir)? {
+            member.set_from_etcd();
+        }
+        member.is_newcomer.store(own_start.last_entry.index.0 == 0, Ordering::Relaxed);
         db.set_quota(config.quota_bytes());
         let view = node.store().view();
 

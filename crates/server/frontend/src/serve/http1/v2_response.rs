@@ -17,6 +17,7 @@ pub(super) fn write(
     response: &V2KeyResponse,
     cluster_id: u64,
     date: &str,
+    allows_all_origins: bool,
     keeps_alive: bool,
     out: &mut Vec<u8>,
 ) {
@@ -24,11 +25,12 @@ pub(super) fn write(
     let reason = status.canonical_reason().unwrap_or_default();
     let status = status.as_u16();
     let length = body.len();
+    let cors = if allows_all_origins { CORS_HEADERS } else { "" };
     let head = write!(
         out,
         "HTTP/1.1 {status} {reason}\r\nContent-Type: application/json\r\n\
          X-Etcd-Index: {etcd_index}\r\nX-Raft-Index: {raft_index}\r\nX-Raft-Term: {raft_term}\r\n\
-         X-Etcd-Cluster-Id: {cluster_id:x}\r\n{CORS_HEADERS}Date: {date}\r\n"
+         X-Etcd-Cluster-Id: {cluster_id:x}\r\n{cors}Date: {date}\r\n"
     );
     if !keeps_alive {
         out.extend_from_slice(b"Connection: close\r\n");
