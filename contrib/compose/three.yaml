@@ -9,6 +9,9 @@ x-member: &member
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_INITIAL_CLUSTER_TOKEN: quoin-three
     ETCD_AUTOPILOT_SIZE: "3"
+    # These two suit a development cluster: no peer TLS, and empty volumes start a new cluster.
+    ETCD_AUTOPILOT_INSECURE: "true"
+    ETCD_FOUND_ONCE: "false"
     ETCD_AUTOPILOT_PEERS: http://etcd1:2380,http://etcd2:2380,http://etcd3:2380
   restart: unless-stopped
   healthcheck:

@@ -4,6 +4,7 @@ mod advisories;
 mod audit;
 mod auth;
 pub(crate) mod client_tls;
+mod defaults;
 mod erasure;
 mod guards;
 mod initial_root;

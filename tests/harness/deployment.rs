@@ -119,6 +119,8 @@ impl Deployment {
             self.set(at, "autopilot-size", &voters.to_string());
             self.set(at, "autopilot-peers", &urls.join(","));
             self.set(at, "autopilot-grace", "10s");
+            self.set(at, "autopilot-insecure", "true");
+            self.set(at, "found-once", "false");
         }
         if self.layout.replica() == Some(at) {
             self.set(at, "read-replica", "true");
@@ -166,7 +168,7 @@ impl Deployment {
         let url = self.listen_url(self.witness());
         let launch = Launch::new(&subject_etcd(), self.dir(), "witness");
         let launch = launch.args(&["witness", "--listen-url", &url, "--data-dir=witness"]);
-        let Some(authority) = &self.authority else { return launch };
+        let Some(authority) = &self.authority else { return launch.args(&["--insecure"]) };
         let ([certificate, key], ca) = (authority.files("root"), authority.path("ca.pem"));
         launch.args(&["--trusted-ca-file", &ca, "--cert-file", &certificate, "--key-file", &key])
     }

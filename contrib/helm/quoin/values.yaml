@@ -48,7 +48,9 @@ tls:
     source: generated
     existingSecret: ""
   client:
-    source: none
+    # Empty means generated, unless the release already runs with none. With none, passwords and
+    # values travel unencrypted.
+    source: ""
     existingSecret: ""
     # For certManager: an issuer that fills in ca.crt. Empty creates a CA for this release.
     issuerRef: {}

@@ -9,7 +9,7 @@ use std::process::Command;
 use quoin_tests::certificates::CertificateAuthority;
 use quoin_tests::cluster::Member;
 use quoin_tests::programs;
-use quoin_tests::server::{START_TIMEOUT, Server};
+use quoin_tests::server::{Launch, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
 
 /// The first 7 lines of a member that uses TLS on both ports.
@@ -123,33 +123,17 @@ fn directories_urls_and_the_password_file_are_checked_in_one_run() {
 }
 
 #[test]
-fn unprotected_autopilot_is_reported() {
+fn unprotected_autopilot_is_rejected() {
     let dir = TempDir::new("check-autopilot");
     let config = "name: a\ndata-dir: data\nlisten-peer-urls: http://0.0.0.0:2380\n\
         initial-advertise-peer-urls: http://127.0.0.1:2380\nautopilot-size: 3\n\
         autopilot-peers: http://127.0.0.1:2380\ninitial-cluster-token: unique\n";
-    let expected = ["c:3: warning: autopilot lets any host", "c:5: warning: without --found-once"];
-    assert_check(dir.path(), config, &expected);
+    assert_check(dir.path(), config, &["c:3: error: autopilot would let any host"]);
+    let launch = Launch::new(&programs::subject_etcd(), dir.path(), "a").args(&["--config-file=c"]);
+    Server::spawn(&launch).expect_failure(&["or set --autopilot-insecure"]);
 
-    let corrected = config.replace("0.0.0.0", "127.0.0.1") + "found-once: true\n";
-    assert_check(dir.path(), &corrected, &[]);
-}
-
-#[test]
-fn autopilot_without_found_once_is_reported_at_a_restart() {
-    let dir = TempDir::new("check-found-once");
-    let mut member = Member::single_member(dir.path(), "a");
-    member.set("autopilot-size", "1");
-    member.settings.push(("autopilot-peers", member.peer_url.clone()));
-    let warns = |member: &Member| {
-        let server = member.launch(&programs::subject_etcd(), dir.path()).start();
-        server.log_text().contains("without --found-once")
-    };
-
-    assert!(!warns(&member));
-    assert!(warns(&member));
-    member.set("found-once", "true");
-    assert!(!warns(&member));
+    assert_check(dir.path(), &config.replace("0.0.0.0", "127.0.0.1"), &[]);
+    assert_check(dir.path(), &format!("{config}autopilot-insecure: true\n"), &[]);
 }
 
 /// Asserts that `member` refuses to start with the file `config`, for the reason `advice`.

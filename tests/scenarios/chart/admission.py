@@ -205,7 +205,8 @@ def check_rendering_over_release(plane: ControlPlane) -> None:
     # A given password is the same in each rendering, so it must still apply.
     password = base64.b64decode(before["moved-quoin-auth"]["password"]).decode()
     peer = {"source": "existingSecret", "existingSecret": "moved-quoin-peer-tls"}
-    code, output = apply({"auth": {"rootPassword": password}, "tls": {"peer": peer}})
+    tls = {"peer": peer, "client": {"source": "none"}}
+    code, output = apply({"auth": {"rootPassword": password}, "tls": tls})
     assert code == 0, output
 
 

@@ -80,6 +80,10 @@ def check_min_ready_seconds(plane: ControlPlane) -> None:
         plane.helm("upgrade", "quoin", CHART, "--set=image.tag=next", values=VALUES | values)
         assert members()["spec"].get("minReadySeconds", 0) == expected, values
 
+    # Without --reuse-values, the clients of the released chart still need no TLS.
+    assert plane.get(f"{CORE}/configmaps/quoin")["data"]["clientTls"] == "none"
+    assert "/etc/quoin/server" not in str(members()["spec"])
+
 
 def check_growth(plane: ControlPlane) -> None:
     def claims() -> list[Object]:
@@ -134,6 +138,7 @@ def check_corrected_storage_class(plane: ControlPlane) -> None:
     plane.follow_advice(plane.helm_rejects("no volume", *install, values={}))
     plane.helm(*install, values={})
     assert plane.get(f"{CORE}/configmaps/retry-quoin")["data"]["clusterState"] == "new"
+    assert plane.get(f"{CORE}/configmaps/retry-quoin")["data"]["clientTls"] == "generated"
 
 
 def check_mistyped_secret(plane: ControlPlane) -> None:

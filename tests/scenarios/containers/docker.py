@@ -124,13 +124,14 @@ def bitnami_variables(docker: Docker) -> None:
     docker.start("bitnami", ["--network=app", "--env=ETCD_ROOT_PASSWORD=hunter2",
                              "--env=ETCD_ADVERTISE_CLIENT_URLS=http://bitnami:2379",
                              "--env=ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379"])
-    docker.put("bitnami")
-    reply = docker.run(["--network=app"], "etcdctl", "--endpoints=bitnami:2379", "get", "key")
-    assert reply == (0, "key\nvalue\n"), reply
-
-    log = docker.host.execute("docker", "logs", "bitnami")[1]
-    assert "ETCD_INITIAL_ROOT_PASSWORD_FILE" in log and "hunter2" not in log, log
+    put = ["etcdctl", "--endpoints=bitnami:2379", "put", "key", "value"]
+    wait("a login", lambda: docker.run(["--network=app"], *put, "--user=root:hunter2")[0] == 0)
+    assert "user name is empty" in docker.run(["--network=app"], *put)[1]
+    assert "hunter2" not in docker.host.execute("docker", "logs", "bitnami")[1]
     docker.stop("bitnami")
+
+    code, log = docker.run(["--volume=/bitnami/etcd"], "etcd")
+    assert code == 1 and "--data-dir=/bitnami/etcd/data" in log, log
 
 
 def shell_image(docker: Docker) -> None:

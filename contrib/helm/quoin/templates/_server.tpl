@@ -64,7 +64,8 @@ spec:
             - {name: ETCDCTL_CACERT, value: /etc/quoin/server/ca.crt}
             {{- end }}
             {{- with $values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
-          envFrom: {{ toJson $values.extraEnvFrom }}
+          {{- $unfounded := dict "configMapRef" (dict "name" (print $name "-unfounded")) }}
+          envFrom: {{ toJson (append $values.extraEnvFrom $unfounded) }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -170,6 +171,8 @@ more, and checking it would reject a new pod until DNS has its address. Another 
 {{- if ne $values.tls.peer.source "existingSecret" }}
 - --peer-skip-client-san-verification=true
 {{- end }}
+{{- else }}
+- --autopilot-insecure=true
 {{- end }}
 {{- if ne $values.tls.client.source "none" }}
 - --cert-file=/etc/quoin/server/tls.crt

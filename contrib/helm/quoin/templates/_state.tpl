@@ -89,3 +89,15 @@ metadata:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
 {{- end -}}
+
+{{/*
+Fills in an empty tls.client.source. A release without client TLS keeps that, because its clients
+could not connect otherwise. Each template that reads the value includes this first.
+*/}}
+{{- define "quoin.defaultClientTls" -}}
+{{- if not .Values.tls.client.source -}}
+  {{- $previous := (lookup "v1" "ConfigMap" .Release.Namespace (include "quoin.name" .)).data -}}
+  {{- $isPlain := and $previous (eq (get ($previous | default dict) "clientTls" | default "none") "none") -}}
+  {{- $_ := set .Values.tls.client "source" ($isPlain | empty | ternary "generated" "none") -}}
+{{- end -}}
+{{- end -}}

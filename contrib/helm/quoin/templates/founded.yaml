@@ -1,10 +1,19 @@
+{{- include "quoin.defaultClientTls" . -}}
 {{- /*
 Once the cluster responds, a hook creates the ConfigMap NAME-founded. It turns on --found-once for
 every later start of a container. A hook's resource belongs to no revision, so a rollback keeps it.
 */ -}}
 {{- $name := include "quoin.name" . }}
 {{- $client := .Values.tls.client }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "quoin.metadata" (list . "-unfounded") | nindent 2 }}
+data:
+  # Applies until NAME-founded overrides it.
+  ETCD_FOUND_ONCE: "false"
 {{- if include "quoin.recordsFounding" . }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:

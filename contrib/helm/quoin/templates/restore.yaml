@@ -72,6 +72,9 @@ spec:
             - --key-file=/etc/quoin/backup/backup.key
             {{- end }}
             {{- end }}
+            {{- if .Values.auth.enabled }}
+            - --require-auth
+            {{- end }}
             - --data-dir=/var/lib/etcd/data
             - --name={{ $name }}-0
             - --initial-cluster={{ $name }}-0={{ $url }}

@@ -1,3 +1,4 @@
+{{- include "quoin.defaultClientTls" . -}}
 {{- /* Records what the next upgrade or install needs to know about this one. */ -}}
 {{- include "quoin.checkValues" . }}
 {{- include "quoin.checkName" . }}
@@ -28,6 +29,7 @@ data:
   voters: {{ include "quoin.voters" . | quote }}
   replicas: {{ quote .Values.replicaCount }}
   peerTls: {{ .Values.tls.peer.source }}
+  clientTls: {{ .Values.tls.client.source }}
   clusterDomain: {{ quote .Values.clusterDomain }}
   auth: {{ quote .Values.auth.enabled }}
   persistence: {{ toJson .Values.persistence | quote }}

@@ -1,3 +1,4 @@
+{{- include "quoin.defaultClientTls" . -}}
 {{- $members := dict "root" . "role" "member" "suffix" "" "count" .Values.replicaCount }}
 {{ include "quoin.servers" $members }}
 {{- with .Values.readReplicas.count }}

@@ -1,3 +1,4 @@
+{{- include "quoin.defaultClientTls" . -}}
 {{- /* Peers always get their own CA, because any certificate from it can join the cluster. */ -}}
 {{- $name := include "quoin.name" . }}
 {{- $names := include "quoin.certificateNames" . | fromYaml }}

@@ -1,3 +1,4 @@
+{{- include "quoin.defaultClientTls" . -}}
 {{- /*
 Peers and clients have separate CAs, so that a client's certificate cannot join the cluster. An
 upgrade reuses the stored CA, and reissues a certificate only if it is missing or its names change.

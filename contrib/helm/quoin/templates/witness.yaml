@@ -39,6 +39,8 @@ spec:
             - --cert-file=/etc/quoin/peer/tls.crt
             - --key-file=/etc/quoin/peer/tls.key
             - --trusted-ca-file=/etc/quoin/peer/ca.crt
+            {{- else }}
+            - --insecure
             {{- end }}
           ports:
             - {name: peer, containerPort: 2380}

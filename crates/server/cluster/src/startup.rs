@@ -1,4 +1,4 @@
-//! The [survey](crate::survey) of a member whose start depends on the others.
+//! The [survey] of a member whose start depends on the others.
 //!
 //! `quoin_node::startup` has the rules, and `routes` the requests that waiting members send to each
 //! other.

@@ -11,6 +11,10 @@ use quoin_log::{LogRecord, record};
 use super::flags::{PartialConfig, names};
 
 pub(super) const PREFIX: &str = "ETCD_";
+/// The variable with root's initial password in Bitnami's image. It has no flag.
+pub const ROOT_PASSWORD_VARIABLE: &str = "ETCD_ROOT_PASSWORD";
+/// The same for a file with that password.
+pub const ROOT_PASSWORD_FILE_VARIABLE: &str = "ETCD_ROOT_PASSWORD_FILE";
 /// Replaces a password in the log.
 const HIDDEN: &str = "******";
 
@@ -94,7 +98,7 @@ pub(super) fn apply(
             let conflict = record!(Fatal, message, "environment-variable" => key);
             return Err(EnvError::Conflict(conflict));
         }
-        if key.starts_with(PREFIX) {
+        if needs_flag(key) {
             let message = "unrecognized environment variable";
             // The value may be a secret that is meant for another program.
             notes.push(record!(Warn, message, "environment-variable" => key));
@@ -102,4 +106,10 @@ pub(super) fn apply(
     }
 
     wrong.map_or(Ok(()), |reason| Err(EnvError::Value(reason)))
+}
+
+/// Returns whether the variable `name` has no effect unless it belongs to a flag.
+pub(super) fn needs_flag(name: &str) -> bool {
+    name.starts_with(PREFIX)
+        && ![ROOT_PASSWORD_VARIABLE, ROOT_PASSWORD_FILE_VARIABLE].contains(&name)
 }

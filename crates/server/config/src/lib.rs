@@ -37,6 +37,7 @@ pub mod version;
 
 pub use check::{ConfigCheck, ConfigProblem, ProblemSeverity};
 pub use cluster::{AutoCompaction, InitialCluster};
+pub use env::{ROOT_PASSWORD_FILE_VARIABLE, ROOT_PASSWORD_VARIABLE};
 pub use gates::{Feature, FeatureGates};
 pub use help::{FlagDescription, USAGE, flag_descriptions};
 pub use ignored::IgnoredClusterSettings;
@@ -214,6 +215,7 @@ fn finish(
     source: ConfigSource<'_>,
 ) -> Result<ParsedConfig, Box<EarlyExit>> {
     config.v2_is_explicit = config.enable_v2 && (source.is_given)("enable-v2");
+    config.found_once |= config.autopilot_size > 0 && !(source.is_given)("found-once");
     let log = match config.log_settings() {
         Ok(log) => log,
         Err(reason) => return Err(invalid_config(args, notes, None, &reason)),

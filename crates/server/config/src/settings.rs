@@ -104,6 +104,8 @@ macro_rules! settings {
             pub v2_is_explicit: bool,
             /// The stage set by `v2-deprecation`, or empty if unset.
             pub v2_deprecation: String,
+            /// The password of root for a new cluster, if a variable has it instead of a file.
+            pub initial_root_password: String,
         }
 
         impl Default for Config {
@@ -112,6 +114,7 @@ macro_rules! settings {
                     $( $( $field: $default, )* )*
                     v2_is_explicit: false,
                     v2_deprecation: String::new(),
+                    initial_root_password: String::new(),
                 }
             }
         }
@@ -587,10 +590,15 @@ settings! {
             origin Quoin,
             "Ask autopilot to promote a spare in place of this member, and then to remove it. \
              The member exits once it is removed.";
+        "autopilot-insecure" autopilot_insecure: bool = false,
+            origin Quoin,
+            "Allow autopilot on a peer port that does not verify certificates. Any host that \
+             reaches the port can then join and read all data.";
         "found-once" found_once: bool = false,
             origin Quoin,
             "Bootstrap a cluster only if 'etcdutl cluster found' has allowed it in the data \
-             directory. Otherwise a member without data waits to join.";
+             directory. Otherwise a member without data waits to join. On by default with \
+             autopilot.";
         "leader-priority" leader_priority: u32 = 0,
             origin Quoin,
             "Leadership moves to the healthy voting member with the highest priority.";

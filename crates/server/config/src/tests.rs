@@ -313,6 +313,7 @@ fn every_etcd_flag_is_known() {
         &"auto-disarm",
         &"auto-promote",
         &"autopilot-grace",
+        &"autopilot-insecure",
         &"autopilot-peers",
         &"autopilot-retire",
         &"autopilot-size",
@@ -573,10 +574,10 @@ fn environment_variables_set_flags() {
 
 #[test]
 fn passwords_in_variables_are_not_logged() {
-    let env = ["ETCD_ROOT_PASSWORD=secret", "ETCD_DISCOVERY_PASSWORD=secret"];
+    let env = ["ETCD_PEER_PASSWORD=secret", "ETCD_DISCOVERY_PASSWORD=secret"];
     let parsed = parse(&[], &env, None).expect("it is valid");
     let log = lines(&parsed.notes).join("\n");
-    assert!(log.contains("ETCD_ROOT_PASSWORD") && log.contains("ETCD_DISCOVERY_PASSWORD"), "{log}");
+    assert!(log.contains("ETCD_PEER_PASSWORD") && log.contains("ETCD_DISCOVERY_PASSWORD"), "{log}");
     assert!(!log.contains("secret"), "{log}");
 }
 

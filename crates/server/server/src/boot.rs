@@ -92,6 +92,7 @@ pub fn run_with(
 
     check_features(&config).map_err(BootError::Bootstrap)?;
     check_witness(&config.witness).map_err(BootError::Bootstrap)?;
+    autopilot::check_peer_port(&config).map_err(BootError::Bootstrap)?;
     let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
     if storage.is_on_disk() {
         data_dir::check_contents(&config.data_dir)
@@ -117,7 +118,6 @@ pub fn run_with(
 
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
     let has_run = data_dir::holds_member_in(fs.as_ref(), &dir)?;
-    autopilot::warn_about_settings(&config, has_run);
     if !config.discovery_srv.is_empty() {
         config.initial_cluster = bootstrap::cluster_from_srv(&config, has_run, &runtime)?;
     }

@@ -141,7 +141,6 @@ fn examine(config: &Config, ignored: &IgnoredClusterSettings, report: &mut Repor
     certificates::check(config, report);
     check_services(config, report);
     check_auth(config, has_run, report);
-    check_autopilot(config, report);
 
     if config.force_new_cluster {
         let message = "force-new-cluster removes all other members at every start; use it once";
@@ -176,6 +175,7 @@ fn start_effect(config: &Config, has_run: bool) -> &'static str {
 }
 
 fn check_services(config: &Config, report: &mut Report) {
+    report.step(&["listen-peer-urls"], autopilot::check_peer_port(config));
     report.step(&["witness"], boot::check_witness(&config.witness));
     report.step(&["auto-compaction-retention"], config.auto_compaction());
     if !config.audit_log.is_empty() {
@@ -184,15 +184,6 @@ fn check_services(config: &Config, report: &mut Report) {
 
     let backup = PreparedBackup::new(config).map_err(|error| error.to_string());
     report.step(&["backup-to", "backup-key-file"], backup);
-}
-
-fn check_autopilot(config: &Config, report: &mut Report) {
-    if let Some(warning) = autopilot::open_port_warning(config) {
-        report.add_record(&["listen-peer-urls"], &warning);
-    }
-    if let Some(warning) = autopilot::second_cluster_warning(config) {
-        report.add_record(&["found-once", "autopilot-size"], &warning);
-    }
 }
 
 fn check_auth(config: &Config, has_run: bool, report: &mut Report) {

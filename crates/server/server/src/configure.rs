@@ -18,7 +18,7 @@ use quoin_log::{self as log, LineFormat, LogSettings, Logger};
 
 use crate::boot::{data_dir, initial_root};
 use crate::network::default_host;
-use crate::{bitnami, check};
+use crate::{check, other_images};
 
 /// The maximum size of a configuration file. etcd's sample file is 4 KiB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -40,16 +40,18 @@ pub fn load() -> Result<Config, ExitCode> {
 
     let parsed = Config::parse(&args, &env, read_bounded).map_err(|exit| report(&exit))?;
     let ParsedConfig { mut config, log, notes, data_typos, ignored } = parsed;
+    other_images::take_root_password(&mut config, &env);
     let derived = config.apply_derived_defaults(default_host());
 
     // This precedes the logger, which may create a file.
     check_typos(&config, &data_typos)?;
+    check_data_elsewhere(&config)?;
     install_logger(&args, &log, &notes)?;
 
     notes.configured.iter().chain(&derived).for_each(log::write);
     warn_about_typos(&config, data_typos);
     warn_on_first_start(&config, &ignored);
-    warn_about_ineffective_settings(&config, &env);
+    warn_about_ineffective_settings(&config);
     Ok(config)
 }
 
@@ -64,6 +66,22 @@ fn check_typos(config: &Config, typos: &[ConfigProblem]) -> Result<(), ExitCode>
         log::fatal!("refusing to start an empty member; a setting that locates its data looks \
                      misspelled", "error" => typo.to_string(), "data-dir" => &config.data_dir);
     }
+    Err(ExitCode::FAILURE)
+}
+
+/// Refuses to start an empty member in a container whose data or volume is in another directory.
+fn check_data_elsewhere(config: &Config) -> Result<(), ExitCode> {
+    let working_dir = std::env::current_dir().unwrap_or_default();
+    let data_dir = Path::new(&config.data_dir);
+    let intended = other_images::intended_data_dir(Path::new("/"), &working_dir, data_dir);
+    let Some(intended) = intended else { return Ok(()) };
+    if data_dir::holds_member(config).unwrap_or(true) {
+        return Ok(());
+    }
+
+    log::fatal!("refusing to start an empty member; this container has its data in another \
+                 directory",
+        "data-dir" => &config.data_dir, "use" => format!("--data-dir={intended}"));
     Err(ExitCode::FAILURE)
 }
 
@@ -114,13 +132,10 @@ fn warn_on_first_start(config: &Config, ignored: &IgnoredClusterSettings) {
 }
 
 /// Logs the settings and variables that do less than an operator may expect.
-fn warn_about_ineffective_settings(config: &Config, env: &[(String, String)]) {
+fn warn_about_ineffective_settings(config: &Config) {
     if let Some(message) = initial_root::v2_warning(config) {
         log::warn!(message);
     }
-
-    let has_volume = Path::new(bitnami::VOLUME).is_dir();
-    bitnami::warnings(config, env, has_volume).iter().for_each(log::write);
 
     let ignored = config.without_effect();
     if !ignored.is_empty() {

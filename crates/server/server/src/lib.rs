@@ -21,7 +21,6 @@
 mod about;
 mod allocator;
 mod backup;
-mod bitnami;
 pub mod boot;
 pub mod check;
 mod compactor;
@@ -30,6 +29,7 @@ mod disk_space;
 mod memory;
 mod network;
 mod notify;
+mod other_images;
 mod program;
 pub mod signals;
 pub mod subcommand;

@@ -104,6 +104,7 @@ impl Fleet {
              --advertise-client-urls={client} --autopilot-size={} \
              --autopilot-peers={}://etcd.test:2380 --autopilot-grace=3s --heartbeat-interval=50 \
              --election-timeout=300 --snapshot-count=500 --snapshot-catchup-entries=200 \
+             --autopilot-insecure --found-once=false \
              --initial-cluster-token=test --feature-gates=SetMemberLocalAddr=true {}",
             self.size,
             self.scheme,

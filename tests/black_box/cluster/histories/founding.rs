@@ -100,7 +100,6 @@ fn member_that_waits_for_a_founder_says_so() {
 fn autopilot_founds_only_with_permission() {
     let mut cluster = Cluster::prepare(&subject_etcd(), 1, "permission");
     let member = &mut cluster.members[0];
-    member.set("found-once", "true");
     member.set("autopilot-size", "1");
     member.settings.push(("autopilot-peers", member.peer_url.clone()));
     let found = ["cluster", "found", &data_dir_flag(member)];
@@ -139,6 +138,7 @@ fn silent_replica_does_not_hide_the_cluster_from_a_blank_node() {
     for (member, peers) in cluster.members.iter_mut().zip([&leader, &leader, &listed]) {
         member.set("autopilot-size", "1");
         member.settings.push(("autopilot-peers", peers.clone()));
+        member.set("found-once", "false");
     }
     cluster.members[1].set("read-replica", "true");
     for position in 0..2 {

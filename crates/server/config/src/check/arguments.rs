@@ -7,7 +7,7 @@ use quoin_gocompat::{quote, split_flag};
 use super::problem::{Findings, Place};
 use super::spelling::closest_flag;
 use super::typos;
-use crate::env::{PREFIX, lookup, variable};
+use crate::env::{lookup, needs_flag, variable};
 use crate::flags::{PartialConfig, ScanError, names};
 use crate::ignored::ignored_names;
 use crate::legacy;
@@ -91,7 +91,7 @@ pub(super) fn complete(
 fn report_unknown_variables(config: &Config, env: &[(String, String)], found: &mut Findings) {
     let data_typos = typos::in_environment(config, env);
     let known: Vec<String> = names().into_iter().map(variable).collect();
-    for (name, _) in env.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+    for (name, _) in env.iter().filter(|(name, _)| needs_flag(name)) {
         // Only a warning: Kubernetes and start scripts set other variables with this prefix.
         if !known.contains(name) && data_typos.iter().all(|typo| typo.source != *name) {
             let meant = closest_flag(name).map(variable).filter(|meant| known.contains(meant));

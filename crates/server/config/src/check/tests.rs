@@ -118,14 +118,14 @@ fn invisible_causes_of_syntax_errors_are_named() {
 #[test]
 fn flags_and_variables_are_checked_without_printing_secrets() {
     let args = ["--discovery-pasword", "secret", "--max-wals=x", "--name=a", "--debug", "secret"];
-    let env = ["ETCD_NAME=b", "ETCD_DATADIR=/d", "ETCD_ROOT_PASSWORD=secret", "ETCD_PRE_VOTE=2"];
+    let env = ["ETCD_NAME=b", "ETCD_DATADIR=/d", "ETCD_SOME_PASSWORD=secret", "ETCD_PRE_VOTE=2"];
     let expected = [
         "--discovery-pasword: error: unknown flag; did you mean --discovery-password?",
         r#"--max-wals: error: invalid value "x" for flag -max-wals: parse error"#,
         "--debug: warning: debug is obsolete; use log-level",
         "ETCD_NAME: error: --name is also set; keep only one",
         r#"ETCD_PRE_VOTE: error: invalid value "2": parse error"#,
-        "ETCD_ROOT_PASSWORD: warning: unknown variable",
+        "ETCD_SOME_PASSWORD: warning: unknown variable",
         "ETCD_DATADIR: error: unknown variable; did you mean ETCD_DATA_DIR?",
         "command line: error: argument 6 is not a flag; name a configuration file with \
          --config-file",

@@ -435,6 +435,11 @@ const EFFECTS: &[(&str, &str, &str)] = &[
     ),
     ("network-threads", "tests/black_box/process/idle.rs", "network_threads_are_configurable"),
     (
+        "autopilot-insecure",
+        "tests/black_box/process/check_config.rs",
+        "unprotected_autopilot_is_rejected",
+    ),
+    (
         "found-once",
         "tests/black_box/cluster/histories/founding.rs",
         "generated_files_found_only_once",

@@ -4,10 +4,10 @@
 //! See `quoin-autopilot` for the policy.
 
 use quoin_cluster::autopilot::NewcomerRounds;
-use quoin_config::{ClusterState, Config, Url};
+use quoin_config::{Config, Url};
 use quoin_datadir::autopilot::record_removal;
 use quoin_datadir::{Bootstrap, DataDir, set_aside_if_removed};
-use quoin_log::{self as log, LogRecord, record};
+use quoin_log as log;
 use quoin_runtime::{Halted, restart_member};
 use quoin_vfs::FileSystem;
 
@@ -17,41 +17,22 @@ use super::error::BootError;
 use super::waiting;
 use crate::network::is_local;
 
-/// Returns a warning if other hosts reach a peer listener that does not authenticate them.
-/// Autopilot admits every blank node that asks, so the peer CA is the only access control.
-pub(crate) fn open_port_warning(config: &Config) -> Option<LogRecord> {
-    if config.autopilot_size == 0 {
-        return None;
+/// Fails if other hosts reach a peer listener that does not authenticate them. Autopilot admits
+/// every blank node that asks, so the peer CA is the only access control.
+pub(crate) fn check_peer_port(config: &Config) -> Result<(), String> {
+    if config.autopilot_size == 0 || config.autopilot_insecure {
+        return Ok(());
     }
 
     // Auto TLS, which applies if there is no certificate, ignores the CA.
     let verifies = !config.peer_trusted_ca_file.is_empty() && !config.peer_cert_file.is_empty();
     let is_protected = |url: &Url| is_local(url) || (url.is_tls() && verifies);
-    let open_url = config.listen_peer_urls.iter().find(|url| !is_protected(url))?;
-    Some(record!(Warn, "autopilot lets any host that reaches the peer port join and read all \
-                        data; set --peer-trusted-ca-file and use https",
-        "peer-url" => open_url.to_string()))
-}
-
-/// Returns a warning if this node could bootstrap a second cluster after it has lost its data.
-pub(crate) fn second_cluster_warning(config: &Config) -> Option<LogRecord> {
-    let may_bootstrap = config.initial_cluster_state == ClusterState::New && !config.found_once;
-    if config.autopilot_size == 0 || !may_bootstrap {
-        return None;
-    }
-
-    Some(record!(
-        Warn,
-        "without --found-once, autopilot bootstraps an empty cluster if blank nodes find no member"
-    ))
-}
-
-/// Logs the warnings about autopilot's settings at startup.
-pub(super) fn warn_about_settings(config: &Config, has_run: bool) {
-    open_port_warning(config).inspect(log::write);
-    // An installer such as the Helm chart sets `--found-once` only after the first start.
-    if has_run {
-        second_cluster_warning(config).inspect(log::write);
+    match config.listen_peer_urls.iter().find(|url| !is_protected(url)) {
+        None => Ok(()),
+        Some(url) => Err(format!(
+            "autopilot would let any host that reaches {url} join and read all data; use https \
+             with --peer-trusted-ca-file, or set --autopilot-insecure"
+        )),
     }
 }
 
@@ -127,7 +108,7 @@ mod tests {
 
     #[test]
     fn peer_port_is_open_unless_it_is_local_or_verifies_certificates() {
-        let is_open = |config: &Config| open_port_warning(config).is_some();
+        let is_open = |config: &Config| check_peer_port(config).is_err();
         let plain = listening_on("http://0.0.0.0:2380");
         let secure = with_peer_ca(listening_on("https://0.0.0.0:2380"));
         let mixed = with_peer_ca(listening_on("https://10.0.0.1:2380,http://10.0.0.1:2381"));
@@ -140,17 +121,7 @@ mod tests {
 
         assert!(!is_open(&secure));
         assert!(!is_open(&listening_on("http://127.0.0.1:2380,http://[::1]:2380,unix://a:1")));
+        assert!(!is_open(&Config { autopilot_insecure: true, ..plain.clone() }));
         assert!(!is_open(&Config { autopilot_size: 0, ..plain }));
-    }
-
-    #[test]
-    fn second_cluster_needs_autopilot_and_the_right_to_bootstrap() {
-        let warns = |config: &Config| second_cluster_warning(config).is_some();
-        let config = Config { autopilot_size: 3, ..Config::default() };
-
-        assert!(warns(&config));
-        assert!(!warns(&Config { found_once: true, ..config.clone() }));
-        assert!(!warns(&Config { initial_cluster_state: ClusterState::Existing, ..config }));
-        assert!(!warns(&Config::default()));
     }
 }

@@ -35,6 +35,7 @@ use super::blank;
 use super::error::BootError;
 
 const ROOT: &str = "root";
+const OTHER_NAMES: &str = " (ETCD_ROOT_PASSWORD and ETCD_ROOT_PASSWORD_FILE also set the password)";
 /// The first 6 of the salt's 16 bytes, and the same bytes in bcrypt's base64.
 const SALT_PREFIX: [u8; 6] = [0x92, 0x99, 0x2f, 0xb6, 0xaa, 0xaf];
 const SALT_PREFIX_TEXT: &[u8] = b"initroot";
@@ -61,23 +62,30 @@ enum SetupStage {
 /// Returns whether a first start with `config` bootstraps a cluster, and so needs the password. An
 /// autopilot member learns only later whether it does.
 pub(crate) fn needs_password(config: &Config) -> bool {
-    !config.initial_root_password_file.is_empty()
-        && blank::may_found(config)
-        && config.autopilot_size == 0
+    has_password(config) && blank::may_found(config) && config.autopilot_size == 0
+}
+
+fn has_password(config: &Config) -> bool {
+    !config.initial_root_password_file.is_empty() || !config.initial_root_password.is_empty()
 }
 
 /// Returns a warning if the v2 API accepts anonymous writes despite the root password.
 pub(crate) fn v2_warning(config: &Config) -> Option<&'static str> {
     let message = "with enable-v2 set explicitly, the root password does not protect v2 keys; \
                    remove enable-v2, or enable v2 authentication and restrict the guest role";
-    (config.v2_is_explicit && !config.initial_root_password_file.is_empty()).then_some(message)
+    (config.v2_is_explicit && has_password(config)).then_some(message)
 }
 
 /// Reads the password. Errors do not include the file's content.
 pub(crate) fn read_password(config: &Config) -> Result<String, String> {
+    if !config.initial_root_password.is_empty() {
+        return Ok(config.initial_root_password.clone());
+    }
+
     let path = &config.initial_root_password_file;
-    let unusable =
-        |reason: &str| format!("cannot use --initial-root-password-file {path}: {reason}");
+    let unusable = |reason: &str| {
+        format!("cannot use --initial-root-password-file {path}: {reason}{OTHER_NAMES}")
+    };
 
     let password = PasswordFile::read(Path::new(path)).and_then(PasswordFile::into_only_line);
     let password = password.map_err(|reason| unusable(&reason))?;
@@ -90,7 +98,7 @@ pub(crate) fn read_password(config: &Config) -> Result<String, String> {
 /// Creates or removes the marker. Call this with the data directory locked, before the WAL is
 /// created. `has_run` is true if the member already has one.
 pub(super) fn update_marker(fs: &dyn FileSystem, config: &Config, has_run: bool) -> io::Result<()> {
-    if config.initial_root_password_file.is_empty() {
+    if !has_password(config) {
         return remove_marker(fs, config);
     }
     if has_run {
@@ -197,7 +205,7 @@ async fn add_root(view: &View, config: &Config) -> Result<AuthUserAddRequest, St
     if view.membership().version().is_some_and(|version| version.allows_etcd_3_4()) {
         let reason = "--initial-root-password-file needs etcd 3.5 or later on all members; if \
                       they have it, run `etcdctl downgrade cancel`";
-        return Err(reason.to_owned());
+        return Err(format!("{reason}{OTHER_NAMES}"));
     }
 
     let password = read_password(config)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quoin_config::{ConfigCheck, ConfigProblem, ProblemSeverity};
 use quoin_gocompat::yaml::YamlNode;
-use quoin_log::{self as log, Level, LineFormat, LogClock, LogRecord, Logger};
+use quoin_log::{self as log, Level, LineFormat, LogClock, Logger};
 
 /// A placeholder for the files that auto TLS would write. No file has this path.
 pub(super) const GENERATED: &str = "/dev/null/generated";
@@ -60,12 +60,6 @@ impl Report {
         if !self.names_bad_file(&message) && !names_file(&message, GENERATED) {
             self.check.report(severity, flags, message);
         }
-    }
-
-    /// Adds a warning or an error that a start would log.
-    pub(super) fn add_record(&mut self, flags: &[&str], record: &LogRecord) {
-        log::write(record);
-        self.add_logged(flags);
     }
 
     /// Adds the error of a startup step, and everything logged since the previous step.

@@ -30,6 +30,7 @@ const WITNESS: Command<ServerAction> = Command {
         Flag::text("cert-file", "TLS certificate of the witness, for an https:// URL"),
         Flag::text("key-file", "private key of the TLS certificate"),
         Flag::text("trusted-ca-file", "require client certificates signed by a CA in this file"),
+        Flag::bool("insecure", "serve other hosts without --trusted-ca-file"),
     ],
     ..Command::new("witness", ServerAction::Start)
 };
@@ -62,9 +63,13 @@ async fn start(flags: &FlagValues, on_ready: fn()) -> Result<(), Exit> {
     let mut terminate = signal(SignalKind::terminate()).map_err(Exit::failure)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Exit::failure)?;
 
-    if flags.text("trusted-ca-file").is_empty() && !local.ip().to_canonical().is_loopback() {
-        log::warn!("the witness does not authenticate clients; set --trusted-ca-file",
-            "address" => local.to_string());
+    let is_open =
+        flags.text("trusted-ca-file").is_empty() && !local.ip().to_canonical().is_loopback();
+    if is_open && !flags.bool("insecure") {
+        return Err(Exit::failure(format!(
+            "any host that reaches {local} could change the records, and so lose a cluster's \
+             writes; use https with --trusted-ca-file, or set --insecure"
+        )));
     }
     log::info!("the witness is ready",
         "address" => local.to_string(), "tls" => address.is_tls, "data-dir" => &data_dir);

@@ -28,7 +28,9 @@ use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::new_files::{NewFile, check_empty, create_all};
 use crate::pki::{Authority, AuthorityKind, Lifetime, Profile, check_name, random_hex};
 use member::{CA_DIR, CLIENT_DIR, PlannedMember};
-use templates::{CONFIG_FILE, CONTEXT_FILE, ClusterSettings, Layout, PASSWORD_FILE};
+use templates::{
+    BACKUP_KEY_FILE, CONFIG_FILE, CONTEXT_FILE, ClusterSettings, Layout, PASSWORD_FILE,
+};
 
 pub(super) use templates::DATA_DIR;
 
@@ -44,7 +46,8 @@ A member is NAME=HOST, or NAME=HOST:CLIENT_PORT:PEER_PORT if its ports are not 2
 is a DNS name, an IPv4 address, or an IPv6 address in brackets.
 
 The paths in etcd.yaml are relative, so start etcd in the member's directory. The members bootstrap
-the cluster once all of them run, and only once: the permission is in DIR/NAME/data.
+the cluster once all of them run, and only once. Except on loopback, each needs the permission of
+`etcdutl cluster found`.
 
 With --systemd, the files work unchanged under etcd.service: a member's files belong in /etc/etcd,
 and its data in /var/lib/etcd/data. The members keep one hour of history, and do not serve the v2
@@ -135,6 +138,8 @@ fn generate(
     let peer_ca = Authority::create(AuthorityKind::Peer, of_ca)?;
     let permission = NewFile::new(Marker::Founding.path(&DataDir::new(Path::new(DATA_DIR))), "");
     let password = NewFile::new(PASSWORD_FILE, random_hex::<16>()? + "\n");
+    let backup_key = NewFile::new(BACKUP_KEY_FILE, random_hex::<32>()? + "\n");
+    let backup_key = (!settings.backup_url.is_empty()).then_some(backup_key);
 
     let mut files = Vec::new();
     let mut add = |dir: &str, added: &[NewFile]| {
@@ -147,7 +152,8 @@ fn generate(
         let hosts = &member.hosts();
         let config = NewFile::new(CONFIG_FILE, templates::config(member, members, settings));
         add(name, &[config, password.clone()]);
-        if settings.layout == Layout::InPlace {
+        add(name, backup_key.as_slice());
+        if templates::runs_where_generated(members, settings.layout) {
             add(name, std::slice::from_ref(&permission));
         }
         add(name, &ca.issue(Profile::Server { name, hosts }, lifetime)?);
@@ -158,5 +164,6 @@ fn generate(
     // JSON gateway would reject it.
     add(CLIENT_DIR, &ca.issue(Profile::Client { name: "admin", user: None }, lifetime)?);
     add(CLIENT_DIR, &[NewFile::new(CONTEXT_FILE, templates::context(context, members)), password]);
+    add(CLIENT_DIR, backup_key.as_slice());
     Ok(files)
 }

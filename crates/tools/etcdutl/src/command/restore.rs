@@ -44,8 +44,12 @@ If clients may have seen revisions newer than the snapshot, use --bump-revision 
 revisions count as compacted.
 ";
 
+pub(super) const REQUIRE_AUTH: Flag =
+    Flag::bool("require-auth", "fail if authentication is disabled in the restored data");
+
 static FLAGS: &[Flag] = &[
     CONFIG_FILE,
+    REQUIRE_AUTH,
     Flag::text("data-dir", "path of the data directory to create (default: <name>.etcd)"),
     Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
@@ -79,11 +83,22 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     restore.run(&fs).map_err(Exit::failure)
 }
 
+/// Fails if authentication is required, and disabled in `store`.
+pub(super) fn check_auth(store: &Store, is_required: bool) -> Result<(), String> {
+    if store.auth().is_enabled() || !is_required {
+        return Ok(());
+    }
+    Err("authentication is disabled in this data; to serve it to all clients, restore without \
+         --require-auth, or with the Helm value auth.enabled=false"
+        .to_owned())
+}
+
 /// The source, destination and options of a snapshot restore.
 struct Restore {
     snapshot: PathBuf,
     member: NewMember,
     skip_hash_check: bool,
+    requires_auth: bool,
     has_config_file: bool,
     has_members_from_file: bool,
     /// The amount to add to the revision, or 0 to keep it.
@@ -123,6 +138,7 @@ impl Restore {
             snapshot,
             member: NewMember { data_dir, wal_dir, cluster },
             skip_hash_check: flags.bool("skip-hash-check"),
+            requires_auth: flags.bool(REQUIRE_AUTH.name),
             has_config_file: flags.is_set(CONFIG_FILE.name),
             has_members_from_file: false,
             bump,
@@ -135,6 +151,7 @@ impl Restore {
         let store = self.load(fs.as_ref())?;
         info!("read snapshot; later revisions are not restored",
             "revision" => store.revision(), "has-v2-keys" => store.view().v2().is_used());
+        check_auth(&store, self.requires_auth)?;
         let mut handover = None;
         if self.has_config_file {
             let NewMember { data_dir, wal_dir, cluster } = &self.member;

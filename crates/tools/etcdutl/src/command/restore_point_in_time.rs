@@ -22,6 +22,7 @@ use quoin_vfs::FileSystem;
 
 use super::backup_choice;
 use super::backup_listing::{BackupListing, FROM, KEY_FILE, TIMELINE};
+use super::restore::{REQUIRE_AUTH, check_auth};
 use crate::action::{UtlAction, UtlCommand, UtlInvocation, group};
 use crate::cluster::{RestoredCluster, url_map};
 use crate::config_file::{self, CONFIG_FILE};
@@ -56,6 +57,7 @@ static FLAGS: &[Flag] = &[
     RESTORED_REVISION,
     KEY_FILE,
     TIMELINE,
+    REQUIRE_AUTH,
     Flag::text("data-dir", "path of the data directory to create (required)"),
     Flag::text("wal-dir", "path of the WAL directory to create (default: inside --data-dir)"),
     Flag::text("initial-cluster", "members of the new cluster, as name=url,name=url")
@@ -137,6 +139,7 @@ fn restore(
     }
     let store = quoin_backup::restore(&backup.repository, &plan, &scratches[0]);
     let store = store.map_err(|error| backup.explain(&error))?;
+    check_auth(&store, flags.bool(REQUIRE_AUTH.name)).map_err(Exit::failure)?;
 
     let (timeline, index, revision) = (plan.timeline.id, store.applied().index, store.revision());
     let mut lines = report(&backup, &plan, Point { index, revision, ..Point::default() });

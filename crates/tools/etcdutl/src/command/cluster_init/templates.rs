@@ -12,6 +12,7 @@ use super::member::{CA_DIR, CLIENT_DIR, PlannedMember};
 
 pub(super) const CONFIG_FILE: &str = "etcd.yaml";
 pub(super) const CONTEXT_FILE: &str = "contexts.yaml";
+pub(super) const BACKUP_KEY_FILE: &str = "backup.key";
 pub(super) const PASSWORD_FILE: &str = "root-password";
 pub(in crate::command) const DATA_DIR: &str = "data";
 
@@ -94,7 +95,10 @@ impl ClusterSettings {
             text += &format!("autopilot-peers: \"{}\"\n\n", urls.join(","));
         }
         if !self.backup_url.is_empty() {
-            text += &format!("backup-to: {}\n\n", json_string(self.backup_url.as_bytes()));
+            let is_service = self.layout == Layout::Service;
+            let dir = if is_service { format!("{SERVICE_CONFIG_DIR}/") } else { String::new() };
+            text += &format!("backup-to: {}\n", json_string(self.backup_url.as_bytes()));
+            text += &format!("backup-key-file: {dir}{BACKUP_KEY_FILE}\n\n");
         }
         text
     }
@@ -114,7 +118,7 @@ pub(super) fn config(
     let (client_url, listen_client) = (member.url(*client_port), member.listen_url(*client_port));
     let (peer_url, listen_peer) = (member.url(*peer_port), member.listen_url(*peer_port));
 
-    let (usage, dir, data_dir, founding) = match settings.layout {
+    let (usage, dir, data_dir) = match settings.layout {
         Layout::InPlace => (
             format!(
                 "Paths are relative to the working directory. Start the member in this \
@@ -122,7 +126,6 @@ pub(super) fn config(
             ),
             String::new(),
             DATA_DIR,
-            "so deploying all the generated directories again bootstraps a new cluster",
         ),
         Layout::Service => (
             format!(
@@ -131,7 +134,6 @@ pub(super) fn config(
             ),
             format!("{SERVICE_CONFIG_DIR}/"),
             SERVICE_DATA_DIR,
-            "which `etcdutl cluster found` gives for one start",
         ),
     };
     format!(
@@ -151,8 +153,11 @@ initial-cluster-state: new
 initial-root-password-file: {dir}{PASSWORD_FILE}
 
 # A member that has lost its data joins the others. A bootstrap needs the permission in the data
-# directory of every member, {founding}.
+# directory of every member, which `etcdutl cluster found` gives for one start.
 found-once: true
+
+# A peer certificate speaks only for the members on its own host.
+peer-verify-sender: true
 
 {optional}client-transport-security:
   cert-file: {dir}server.crt
@@ -189,6 +194,12 @@ contexts:
     )
 }
 
+/// Returns whether the members start in the generated directories. Only then do those have the
+/// permission to bootstrap, which a directory that is copied would pass on each time.
+pub(super) fn runs_where_generated(members: &[PlannedMember], layout: Layout) -> bool {
+    layout == Layout::InPlace && members.iter().all(|member| member.host.is_loopback())
+}
+
 /// Returns the commands that start and use the cluster.
 pub(super) fn next_steps(
     dir: &Path,
@@ -200,7 +211,7 @@ pub(super) fn next_steps(
     let inside = |name: &str| shell_word(&dir.join(name));
     let mut text = format!("Created {}\n\n", dir.display());
 
-    if layout == Layout::InPlace && members.iter().all(|member| member.host.is_loopback()) {
+    if runs_where_generated(members, layout) {
         text.push_str("Start each member in its directory:\n");
         for member in members {
             let dir = inside(&member.name);
@@ -238,7 +249,8 @@ fn steps_on_host(layout: Layout) -> String {
     match layout {
         Layout::InPlace => format!(
             "\nOn each host, start the member in its directory:\n  \
-             cd NAME && etcd --config-file {CONFIG_FILE}\n"
+             cd NAME && etcdutl cluster found --data-dir={DATA_DIR}\n  \
+             etcd --config-file {CONFIG_FILE}\n"
         ),
         // The member is ready only once all of them run, so the restart must not wait for it.
         Layout::Service => format!(
