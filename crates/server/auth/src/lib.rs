@@ -262,9 +262,6 @@ fn token_options(setting: &str) -> Option<(&str, BTreeMap<&str, &str>)> {
     Some((kind, options))
 }
 
-#[cfg(test)]
-mod tests;
-
 /// Generates a password that no client learns.
 ///
 /// # Errors
@@ -272,3 +269,6 @@ mod tests;
 pub fn random_password() -> Result<String, Error> {
     simple::new_prefix().ok_or(Error::AuthFailed)
 }
+
+#[cfg(test)]
+mod tests;

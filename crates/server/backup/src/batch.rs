@@ -20,8 +20,7 @@
 //! | n x .. | entries: 4-byte length, then the entry in etcd's WAL encoding |
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
-use quoin_raft::Entry;
-use quoin_raft::EntryKind;
+use quoin_raft::{Entry, EntryKind};
 use quoin_store::STATE_HASH_VERSION;
 use quoin_wal::{TailedEntry, decode_entry, encode_entry};
 

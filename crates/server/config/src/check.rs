@@ -147,8 +147,7 @@ impl ConfigCheck {
             }
         }
 
-        config.v2_is_explicit = config.enable_v2 && self.places.contains_key("enable-v2");
-        config.found_once |= config.autopilot_size > 0 && !self.places.contains_key("found-once");
+        config.apply_given(|name| self.places.contains_key(name));
         if let Err(reason) = config.apply_v2_deprecation() {
             self.report(ProblemSeverity::Error, &["enable-v2"], reason);
         }

@@ -235,6 +235,12 @@ impl Config {
         }
     }
 
+    /// Derives the settings whose meaning depends on whether the user has given them.
+    pub(crate) fn apply_given(&mut self, is_given: impl Fn(&'static str) -> bool) {
+        self.v2_is_explicit = self.enable_v2 && is_given("enable-v2");
+        self.found_once |= self.autopilot_size > 0 && !is_given("found-once");
+    }
+
     /// Fills in derived defaults and returns the records to log.
     ///
     /// - An advertised URL left at its default uses `default_host` if the listener binds `0.0.0.0`.

@@ -214,8 +214,7 @@ fn finish(
     mut notes: ConfigLogRecords,
     source: ConfigSource<'_>,
 ) -> Result<ParsedConfig, Box<EarlyExit>> {
-    config.v2_is_explicit = config.enable_v2 && (source.is_given)("enable-v2");
-    config.found_once |= config.autopilot_size > 0 && !(source.is_given)("found-once");
+    config.apply_given(|name| (source.is_given)(name));
     let log = match config.log_settings() {
         Ok(log) => log,
         Err(reason) => return Err(invalid_config(args, notes, None, &reason)),

@@ -1,6 +1,7 @@
 //! Passes a `Defragment` request to the task that performs it, and the results back.
 
 use parking_lot::Mutex;
+use quoin_api::error::Error;
 use tokio::sync::{Notify, oneshot, watch};
 
 /// The result of a defragmentation. An error is a message for the client.
@@ -29,7 +30,7 @@ impl Defragmentations {
             waiting.push(sender);
         }
         self.requested.notify_one();
-        result.await.unwrap_or(Err("etcdserver: server stopped"))
+        result.await.unwrap_or(Err(Error::Stopped.message()))
     }
 
     /// Waits for requests, and returns all that the next defragmentation serves.

@@ -17,12 +17,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use quoin_datadir::choice::withdraw_founding;
 use quoin_datadir::etcd_db::EtcdDbError;
-/// Returns the Unix time, for the stamp of `member/snap/db`.
-pub(crate) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 pub(crate) use quoin_datadir::restored::addition;
 use quoin_datadir::{DataDir, Marker, RecoverError, etcd_db, restored};
@@ -175,4 +169,10 @@ fn has_only_permission(fs: &dyn FileSystem, data_dir: &Path) -> bool {
 
 fn quoted(path: &Path) -> String {
     quote(path.to_string_lossy().as_bytes())
+}
+
+/// Returns the Unix time, for the stamp of `member/snap/db`.
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }

@@ -42,7 +42,7 @@ where
         }
 
         let buffered = reader.buffered_bytes();
-        if check_length(buffered, message_bytes_max).is_err() {
+        if buffered > json_bytes_max(message_bytes_max) {
             drop(reader);
             let bytes = discard(body, buffered).await;
             return Err(too_large(bytes, message_bytes_max));
@@ -143,7 +143,10 @@ impl<B> JsonRequestStream<B> {
             charge.clear();
             charge.add(buffered)?;
         }
-        check_length(buffered, self.message_bytes_max)
+        if buffered > json_bytes_max(self.message_bytes_max) {
+            return Err(too_large(buffered, self.message_bytes_max));
+        }
+        Ok(())
     }
 }
 
@@ -167,18 +170,14 @@ where
     }
 }
 
-/// Fails if `json_bytes` exceed the gRPC message limit, with an allowance for base64 and
-/// whitespace.
-fn check_length(json_bytes: usize, message_bytes_max: usize) -> Result<(), Status> {
-    if json_bytes <= message_bytes_max.saturating_mul(JSON_EXPANSION_MAX) {
-        return Ok(());
-    }
-    Err(too_large(json_bytes, message_bytes_max))
+/// Returns the gRPC message limit, with an allowance for base64 and whitespace.
+fn json_bytes_max(message_bytes_max: usize) -> usize {
+    message_bytes_max.saturating_mul(JSON_EXPANSION_MAX)
 }
 
 /// Returns grpc-go's error, with the size and the limit of the JSON text.
 fn too_large(json_bytes: usize, message_bytes_max: usize) -> Status {
-    let limit = message_bytes_max.saturating_mul(JSON_EXPANSION_MAX);
+    let limit = json_bytes_max(message_bytes_max);
     let text = format!("grpc: received message larger than max ({json_bytes} vs. {limit})");
     Status::resource_exhausted(text)
 }

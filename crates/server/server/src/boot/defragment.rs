@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{AlarmRequest, InternalRaftRequest};
 use quoin_log as log;
 use quoin_raft::Index;
@@ -16,7 +17,6 @@ use quoin_runtime::{Defragmented, Input, NodeHandle};
 use super::etcd_db::DbRewriter;
 
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
-const BUSY: &str = "etcdserver: too many requests";
 const NOT_REPLACED: &str = "etcdserver: failed to replace the files that hold compacted values; \
     check the member's free space and its log";
 
@@ -65,7 +65,9 @@ async fn defragment(
         }
 
         let mut erased = member.defragmentations.erased.subscribe();
-        member.input(Input::Erase(Index(log_limit))).map_err(|_| BUSY)?;
+        member
+            .input(Input::Erase(Index(log_limit)))
+            .map_err(|_| Error::TooManyRequests.message())?;
         Ok::<_, &str>(erased.changed().await.is_ok() && *erased.borrow())
     };
 

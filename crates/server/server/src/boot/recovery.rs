@@ -17,8 +17,7 @@ use quoin_cluster::autopilot::stored_bootstrap;
 use quoin_cluster::startup::WaitingMember;
 use quoin_cluster::wall_clock::now_ms;
 use quoin_config::{Config, Feature};
-use quoin_datadir::choice;
-use quoin_datadir::choice::force_again;
+use quoin_datadir::choice::{force_again, mark_from_etcd, unmark_from_etcd};
 use quoin_datadir::etcd_db::{EtcdDb, Origin};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::plan::{StartKind, check_blank};
@@ -79,13 +78,13 @@ pub(super) fn recover_member(
     // which a crash could interrupt.
     let is_from_etcd = has_run && !overview.has_store && db.origin() == Some(Origin::Other);
     if is_from_etcd {
-        choice::mark_from_etcd(fs.as_ref(), dir)?;
+        mark_from_etcd(fs.as_ref(), dir)?;
     }
     initial_root::update_marker(fs.as_ref(), config, has_run)?;
     let recovered = recover_or_repair(context, &options, &bootstrap).inspect_err(|_| {
         // A start that rejects etcd's files changes nothing.
         if is_from_etcd && Overview::read(fs.as_ref(), dir).is_ok_and(|now| !now.has_store) {
-            choice::unmark_from_etcd(fs.as_ref(), dir).ok();
+            unmark_from_etcd(fs.as_ref(), dir).ok();
         }
     })?;
 

@@ -25,7 +25,7 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_datadir::export::ExportDirError;
 use quoin_datadir::salvage::{KeyLoss, SalvageReport, Salvaged, salvage};
-use quoin_datadir::{DataDir, MismatchError, RecoverError};
+use quoin_datadir::{MismatchError, RecoverError};
 use quoin_gocompat::quote;
 use quoin_store::{AppliedEntry, DbExport, EntryData, Store};
 use quoin_vfs::{FileSystem, Lock, write_durably};
@@ -80,11 +80,10 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
     let path = |flag| path(flag).map(|text| path_of(text.as_bytes()));
     let (root, target) = (path("data-dir").unwrap_or_default(), path("output"));
     check_exists(fs, &root).map_err(Exit::failure)?;
-    let mut source = DataDir::new(&root);
     if let Some(wal) = path("wal-dir") {
         check_exists(fs, &wal).map_err(Exit::failure)?;
-        source = source.with_wal(&wal);
     }
+    let source = invocation.data_dir();
     if let Some(path) = target.clone().filter(|path| fs.exists(path).unwrap_or(false)) {
         return Err(Exit::failure(ExportDirError::Exists { path }));
     }

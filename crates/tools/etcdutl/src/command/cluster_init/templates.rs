@@ -80,8 +80,8 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns the paragraphs of the optional settings.
-    fn optional(&self, member: &PlannedMember, members: &[PlannedMember]) -> String {
+    /// Returns the paragraphs of the optional settings. `dir` is the prefix of the member's files.
+    fn optional(&self, member: &PlannedMember, members: &[PlannedMember], dir: &str) -> String {
         let mut text = String::new();
         if self.layout == Layout::Service {
             text += SERVICE_SETTINGS;
@@ -95,8 +95,6 @@ impl ClusterSettings {
             text += &format!("autopilot-peers: \"{}\"\n\n", urls.join(","));
         }
         if !self.backup_url.is_empty() {
-            let is_service = self.layout == Layout::Service;
-            let dir = if is_service { format!("{SERVICE_CONFIG_DIR}/") } else { String::new() };
             text += &format!("backup-to: {}\n", json_string(self.backup_url.as_bytes()));
             text += &format!("backup-key-file: {dir}{BACKUP_KEY_FILE}\n\n");
         }
@@ -111,7 +109,6 @@ pub(super) fn config(
     settings: &ClusterSettings,
 ) -> String {
     let token = &settings.token;
-    let optional = settings.optional(member, members);
     let entry = |it: &PlannedMember| format!("{}={}", it.name, it.url(it.peer_port));
     let cluster = members.iter().map(entry).collect::<Vec<_>>().join(",");
     let PlannedMember { name, client_port, peer_port, .. } = member;
@@ -136,6 +133,7 @@ pub(super) fn config(
             SERVICE_DATA_DIR,
         ),
     };
+    let optional = settings.optional(member, members, &dir);
     format!(
         r#"# {usage}
 name: "{name}"
