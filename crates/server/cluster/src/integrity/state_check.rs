@@ -30,6 +30,9 @@ use crate::health::peer_view::PEER_TIMEOUT;
 
 /// How long a v2 request waits for a comparison. That outlasts one with a silent peer.
 const V2_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long, and how often, a starting member compares again while the states differ undecided.
+const UNDECIDED_WAIT_MAX: Duration = Duration::from_secs(3);
+const UNDECIDED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reports this member's state, and holds the findings about the other nodes.
 pub struct StateMonitor {
@@ -106,6 +109,15 @@ impl StateMonitor {
             timeout(PEER_TIMEOUT, is_hashing.wait_for(|is_hashing| !is_hashing)).await.ok();
             self.compare_within(PEER_TIMEOUT).await;
         }
+
+        // The voter that decides a difference may still be hashing, or applying the last entry.
+        let until_decided = async {
+            while self.findings.lock().verdict == Some(StateVerdict::Undecided) {
+                tokio::time::sleep(UNDECIDED_PAUSE).await;
+                self.compare_within(PEER_TIMEOUT).await;
+            }
+        };
+        timeout(UNDECIDED_WAIT_MAX, until_decided).await.ok();
     }
 
     /// Starts to hash the keys and values at `revision`, unless that runs or has failed.
