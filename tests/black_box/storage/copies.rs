@@ -23,7 +23,7 @@ const CHECKPOINT_ENTRIES: usize = 10;
 const KEYS: usize = 15;
 const DATABASE: &str = "member/snap/db";
 const FORCE: &str = "force-new-cluster";
-const NEWER_ENTRIES: &str = "the log next to this database has newer entries";
+const NEWER_ENTRIES: &str = "has newer entries";
 
 /// A single member that a test stops, starts and copies.
 struct CopiedMember {
@@ -166,12 +166,24 @@ fn torn_copy_starts_as_inspect_predicts() {
 }
 
 #[test]
-fn restore_of_a_stale_database_offers_the_newer_writes() {
+fn restore_of_a_stale_database_in_place_is_refused_with_both_ways_out() {
     let source = CopiedMember::with_stale_database();
     let mut member = CopiedMember::new();
     let database = source.data_dir.join(DATABASE);
-    let log = member.restore(&database, &["--skip-hash-check"]);
-    assert!(log.contains(NEWER_ENTRIES), "{log}");
+    let link = source.cluster.dir().join("link.db");
+    std::os::unix::fs::symlink(&database, &link).expect("a link");
+    let refusal = |file: &Path| {
+        let tool = programs::subject_etcdutl();
+        let outcome = member.cluster.members[0].restore(&tool, file, &["--skip-hash-check"]);
+        outcome.assert_fails(NEWER_ENTRIES);
+        outcome.stderr
+    };
+    refusal(&link);
+    let log = refusal(&database);
+
+    let moved = source.cluster.dir().join("moved.db");
+    copy(&database, &moved);
+    member.restore(&moved, &["--skip-hash-check"]);
     assert_eq!(counts(&member.start()), [KEYS, 0]);
 
     let data_dir = source.data_dir.display().to_string();

@@ -34,7 +34,8 @@ root runs the command, the result belongs to the owner of an existing data direc
 the system account that owns its parent.
 
 The file must match its trailing checksum. A database file copied from a data directory has no
-checksum and requires --skip-hash-check.
+checksum and requires --skip-hash-check. Inside a member's directory, quoin's database is rejected
+if the log next to it has newer entries.
 
 If quoin saved the snapshot, v2 keys, users and roles are restored too; etcd's snapshots omit them.
 The v2 event history is not restored, so restart v2 watchers.
@@ -183,13 +184,14 @@ impl Restore {
                 drop(Db::open(fs, &self.snapshot).map_err(|it| it.to_string())?)
             }
             Ok(Origin::Copy(stamp)) => {
-                warn!("restoring a copy of member/snap/db, which may lack recent writes",
+                info!("restoring a copy of member/snap/db",
                     "written" => Timestamp::from_unix_ms(stamp.written_ms).to_string());
             }
             // The steps below report an unreadable file.
             Ok(Origin::Other) | Err(_) => {}
         }
         let sum = verify_checksum(fs, &self.snapshot);
+        let is_saved = matches!(sum, Ok(Checksum::Valid));
         match sum {
             Ok(Checksum::Valid) => {}
             _ if self.skip_hash_check => {}
@@ -203,7 +205,7 @@ impl Restore {
             Err(error) => return Err(error),
         }
         let import = DbImport::read(fs, &self.snapshot).map_err(|error| error.to_string())?;
-        self.warn_of_newer_log(fs, import.index());
+        self.check_newer_log(fs, import.index(), is_saved)?;
 
         // The old cluster's index, term and members are discarded, so any term works here.
         let loaded = import.into_loaded_with_v2(FIRST_TERM.0).map_err(|reason| {
@@ -222,16 +224,41 @@ impl Restore {
         Ok(store)
     }
 
-    /// Points out a log next to the database that continues after its entry `index`.
-    fn warn_of_newer_log(&self, fs: &dyn FileSystem, index: u64) {
-        let Some(dir) = DataDir::of_database(&self.snapshot) else { return };
-        let last = quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last.0;
-        if last > index {
-            let command = salvage_command(&dir);
-            let remedy = format!("to keep them, run `{command}` and restore that file");
-            warn!("the log next to this database has newer entries, which are not restored",
-                "newer-entries" => last - index, "remedy" => remedy);
+    /// Fails if the snapshot is the database of a quoin whose log continues after entry `index`.
+    /// The files do not show whether the operator wants those entries, or has put an older copy
+    /// there. For a file that `is_saved` with a checksum, or is etcd's, this only warns.
+    fn check_newer_log(
+        &self,
+        fs: &dyn FileSystem,
+        index: u64,
+        is_saved: bool,
+    ) -> Result<(), String> {
+        let resolved = || DataDir::of_database(&self.snapshot.canonicalize().ok()?);
+        let Some(dir) = DataDir::of_database(&self.snapshot).or_else(resolved) else {
+            return Ok(());
+        };
+        let entries = quoin_wal::summarize_corrupt_log(fs, &dir.wal()).last.0.saturating_sub(index);
+        if entries == 0 {
+            return Ok(());
         }
+
+        // Gardener's check erases the stamp.
+        let is_stamped = matches!(Origin::read(fs, &self.snapshot), Ok(Origin::Copy(_)));
+        let is_quoins = is_stamped || fs.exists(&dir.store()).unwrap_or(false);
+        let command = salvage_command(&dir);
+        if is_quoins && !is_saved {
+            return Err(format!(
+                "the log next to {} has newer entries ({entries}), which this restore would lose. \
+                 To keep them, stop the member, run `{command}` and restore that file. To discard \
+                 them, copy the database to another directory and restore the copy",
+                self.snapshot.display()
+            ));
+        }
+
+        warn!("the log next to this database has newer entries, which are not restored",
+            "newer-entries" => entries,
+            "remedy" => format!("to keep them, run `{command}` and restore that file"));
+        Ok(())
     }
 
     fn log(&self, message: &'static str) {
