@@ -71,7 +71,7 @@ impl Db {
         let bytes = file.len().map_err(io("measure"))?;
         let meta = newest_meta(file.as_ref(), bytes).map_err(io("read"))?;
         let meta = meta.map_err(|reason| BboltError::NoMeta { path: path.to_owned(), reason })?;
-        // A member appends pages before it writes the meta that refers to them.
+        // A member adds pages before it writes the meta that refers to them.
         let bytes = file.len().map_err(io("measure"))?;
         let db = Self { file: Arc::from(file), path: path.to_owned(), bytes, meta };
         // bbolt preallocates, so a longer file is normal. A shorter file was truncated, usually by

@@ -10,7 +10,8 @@ use crate::format::{
     BUCKET_BYTES, FLAG_LEAF, HEADER_BYTES, KEY_BYTES_MAX, META_PAGES, PAGE_BYTES, PageHeader,
     VALUE_BYTES_MAX,
 };
-use crate::tree::{Element, ElementPayload, Extent, LevelId, PageSink, TreeBuilder};
+use crate::page::PageKind;
+use crate::tree::{Element, ElementPayload, Extent, PageSink, TreeBuilder};
 use crate::writer::Writer;
 
 /// A key-value pair to write, with its destination bucket.
@@ -165,7 +166,7 @@ struct PageCounter {
 }
 
 impl PageSink<usize> for PageCounter {
-    fn page(&mut self, _: LevelId, _: &[Element<usize>], bytes: usize) -> u64 {
+    fn page(&mut self, _: PageKind, _: &[Element<usize>], bytes: usize) -> u64 {
         let number = self.pages;
         self.pages += pages_for(bytes);
         number
@@ -183,7 +184,7 @@ pub(crate) struct BucketsBuilder<T> {
 
 impl<T: Extent> BucketsBuilder<T> {
     pub(crate) fn new(names: Vec<Bytes>) -> Self {
-        Self { names, roots: Vec::new(), tree: TreeBuilder::new(0) }
+        Self { names, roots: Vec::new(), tree: TreeBuilder::new() }
     }
 
     pub(crate) fn pair(
@@ -193,10 +194,7 @@ impl<T: Extent> BucketsBuilder<T> {
         value: T,
         sink: &mut impl PageSink<T>,
     ) -> Result<(), WriteError> {
-        check_key(key.extent())?;
-        if value.extent() > VALUE_BYTES_MAX {
-            return Err(WriteError::Value(value.extent()));
-        }
+        check_pair(key.extent(), value.extent())?;
         // Close all buckets that precede `bucket`: each tree must be complete before the next
         // starts.
         while self.current() != Some(bucket) {
@@ -214,7 +212,7 @@ impl<T: Extent> BucketsBuilder<T> {
         while self.current().is_some() {
             self.close(sink);
         }
-        let mut tree = TreeBuilder::new(self.names.len());
+        let mut tree = TreeBuilder::new();
         // The root bucket comes last because it contains the root page numbers of the others.
         for (name, root) in self.names.iter().zip(&self.roots) {
             let below = ElementPayload::Bucket(T::of(bucket_value(*root)));
@@ -223,7 +221,7 @@ impl<T: Extent> BucketsBuilder<T> {
         match tree.finish(sink) {
             Some(root) => root,
             // The meta must reference a root page even if the file has no buckets.
-            None => sink.page(LevelId { tree: 0, depth: 0 }, &[], HEADER_BYTES),
+            None => sink.page(PageKind::Leaf, &[], HEADER_BYTES),
         }
     }
 
@@ -233,13 +231,13 @@ impl<T: Extent> BucketsBuilder<T> {
     }
 
     fn close(&mut self, sink: &mut impl PageSink<T>) {
-        let tree = std::mem::replace(&mut self.tree, TreeBuilder::new(self.roots.len() + 1));
+        let tree = std::mem::replace(&mut self.tree, TreeBuilder::new());
         self.roots.push(tree.finish(sink));
     }
 }
 
 /// Encodes a bucket header. An empty bucket (`root` is `None`) also gets an empty inline leaf.
-fn bucket_value(root: Option<u64>) -> Bytes {
+pub(crate) fn bucket_value(root: Option<u64>) -> Bytes {
     let mut value = Vec::with_capacity(BUCKET_BYTES + HEADER_BYTES);
     value.put_u64_le(root.unwrap_or(0));
     // The bucket's sequence number, which etcd does not use.
@@ -248,6 +246,12 @@ fn bucket_value(root: Option<u64>) -> Bytes {
         PageHeader { page: 0, flags: FLAG_LEAF, count: 0, overflow: 0 }.write(&mut value);
     }
     value.into()
+}
+
+/// Checks the lengths of a pair against bbolt's limits.
+pub(crate) fn check_pair(key_len: usize, value_len: usize) -> Result<(), WriteError> {
+    check_key(key_len)?;
+    if value_len <= VALUE_BYTES_MAX { Ok(()) } else { Err(WriteError::Value(value_len)) }
 }
 
 fn check_key(length: usize) -> Result<(), WriteError> {

@@ -3,8 +3,8 @@
 //! A file contains named buckets, and a bucket contains key-value pairs in bytewise key order.
 //! [`Db`] reads any bbolt file one page at a time and treats its contents as untrusted. [`Layout`]
 //! and [`Writer`] stream a new file from sorted pairs in two passes: the first computes the layout
-//! and file size from the pair lengths, and the second encodes the pages. [`Update`] appends the
-//! pages that a new version of a file needs. Reading the freelist is not supported.
+//! and file size from the pair lengths, and the second encodes the pages. A [`Transaction`] changes
+//! a file in place. Reading the freelist is not supported.
 //!
 //! Integers are little-endian. A page has `page size` bytes, usually 4096, and may extend into the
 //! overflow pages that follow it.
@@ -41,8 +41,8 @@ mod page;
 mod pairs;
 #[cfg(test)]
 mod tests;
+mod transaction;
 mod tree;
-mod update;
 mod writer;
 
 pub use db::{Bucket, Db};
@@ -51,5 +51,5 @@ pub use format::{KEY_BYTES_MAX, PAGE_BYTES, VALUE_BYTES_MAX};
 pub use layout::{BucketRow, Layout, Planner};
 pub use origin::{Origin, Stamp};
 pub use pairs::{Pair, Pairs};
-pub use update::{NewPage, PageIndex, Update, UpdateValue};
+pub use transaction::{PageFile, PageIndex, PageSpace, Transaction, UpdateValue, bucket_bytes};
 pub use writer::Writer;

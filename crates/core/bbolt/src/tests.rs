@@ -252,8 +252,12 @@ fn origin_is_detected_from_the_file_header() {
     file.write_at(&[8], Stamp::OFFSET + 8).unwrap();
     assert_eq!(origin(), Origin::Other);
 
-    file.write_at(&Origin::placeholder("No space."), 0).unwrap();
-    assert_eq!(origin(), Origin::Placeholder);
-    let error = Db::open(&fs, path()).unwrap_err().to_string();
-    assert!(error.starts_with("\"db\" is a marker") && error.contains("snapshot save"), "{error}");
+    for placeholder in [Origin::placeholder("Turned off."), Origin::replaced_head()] {
+        file.set_len(0).unwrap();
+        file.write_at(&placeholder, 0).unwrap();
+        assert_eq!(origin(), Origin::Placeholder);
+        let error = Db::open(&fs, path()).unwrap_err().to_string();
+        assert!(error.starts_with("\"db\" is a marker"), "{error}");
+        assert!(error.contains("snapshot save"), "{error}");
+    }
 }

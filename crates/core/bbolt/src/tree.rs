@@ -57,7 +57,7 @@ pub(crate) enum ElementPayload<T> {
 }
 
 impl<T: Extent> Element<T> {
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let payload = match &self.payload {
             ElementPayload::Value(value) | ElementPayload::Bucket(value) => value.extent(),
             ElementPayload::Child(_) => 0,
@@ -71,43 +71,22 @@ pub(crate) fn content_bytes<T: Extent>(elements: &[Element<T>]) -> usize {
     HEADER_BYTES + elements.iter().map(Element::bytes).sum::<usize>()
 }
 
-/// Identifies one level of one tree in a file.
-#[derive(Clone, Copy, Debug, Hash)]
-pub(crate) struct LevelId {
-    /// The position of the bucket in the file.
-    pub(crate) tree: usize,
-    /// The distance from the leaves.
-    pub(crate) depth: usize,
-}
-
-impl LevelId {
-    pub(crate) fn kind(self) -> PageKind {
-        if self.depth == 0 { PageKind::Leaf } else { PageKind::Branch }
-    }
-}
-
 /// Receives finished pages in file order.
 pub(crate) trait PageSink<T> {
     /// Appends a page with `bytes` bytes of content and returns its page number.
-    fn page(&mut self, level: LevelId, elements: &[Element<T>], bytes: usize) -> u64;
-
-    /// Returns whether `key` should start a page, even if it fits into the previous one.
-    fn starts_page(&self, _level: LevelId, _key: &T) -> bool {
-        false
-    }
+    fn page(&mut self, kind: PageKind, elements: &[Element<T>], bytes: usize) -> u64;
 }
 
 /// An append-only B+tree under construction. Level 0 contains the leaves.
 #[derive(Debug)]
 pub(crate) struct TreeBuilder<T> {
-    tree: usize,
     levels: Vec<TreeLevel<T>>,
 }
 
 /// The elements of one tree level that have not been emitted in a page yet.
 #[derive(Debug)]
 struct TreeLevel<T> {
-    id: LevelId,
+    kind: PageKind,
     pending: VecDeque<Element<T>>,
     /// Number and size of the leading elements that will form the next page.
     fitting: usize,
@@ -116,8 +95,8 @@ struct TreeLevel<T> {
 }
 
 impl<T: Extent> TreeBuilder<T> {
-    pub(crate) fn new(tree: usize) -> Self {
-        Self { tree, levels: Vec::new() }
+    pub(crate) fn new() -> Self {
+        Self { levels: Vec::new() }
     }
 
     /// Appends a leaf element, which is a pair or a bucket.
@@ -157,15 +136,15 @@ impl<T: Extent> TreeBuilder<T> {
 
     fn push_at(&mut self, depth: usize, element: Element<T>, sink: &mut impl PageSink<T>) {
         if depth == self.levels.len() {
-            self.levels.push(TreeLevel::new(LevelId { tree: self.tree, depth }));
+            let kind = if depth == 0 { PageKind::Leaf } else { PageKind::Branch };
+            self.levels.push(TreeLevel::new(kind));
         }
         let level = &mut self.levels[depth];
         level.pending.push_back(element);
-        level.fit(sink);
+        level.fit();
         // Emit a page only when enough elements remain for another. Otherwise the last branch could
         // be left with one child.
         if level.pending.len() - level.fitting >= level.min_elements() {
-            level.keep_next_boundary(sink);
             let parent = level.emit(sink);
             self.push_at(depth + 1, parent, sink);
         }
@@ -173,9 +152,9 @@ impl<T: Extent> TreeBuilder<T> {
 }
 
 impl<T: Extent> TreeLevel<T> {
-    fn new(id: LevelId) -> Self {
+    fn new(kind: PageKind) -> Self {
         Self {
-            id,
+            kind,
             pending: VecDeque::new(),
             fitting: 0,
             fitting_bytes: HEADER_BYTES,
@@ -185,7 +164,7 @@ impl<T: Extent> TreeLevel<T> {
 
     /// Returns the minimum number of elements per page at this level.
     fn min_elements(&self) -> usize {
-        match self.id.kind() {
+        match self.kind {
             PageKind::Leaf => 1,
             PageKind::Branch => 2,
         }
@@ -205,26 +184,15 @@ impl<T: Extent> TreeLevel<T> {
 
     /// Extends the next page with waiting elements while they fit, and always up to the minimum
     /// count.
-    fn fit(&mut self, sink: &impl PageSink<T>) {
+    fn fit(&mut self) {
         while let Some(next) = self.pending.get(self.fitting) {
             let bytes = self.fitting_bytes + next.bytes();
             // An element larger than a page is accepted, and the page overflows.
-            if self.fitting >= self.min_elements()
-                && (bytes > PAGE_BYTES || sink.starts_page(self.id, &next.key))
-            {
+            if self.fitting >= self.min_elements() && bytes > PAGE_BYTES {
                 return;
             }
             self.fitting += 1;
             self.fitting_bytes = bytes;
-        }
-    }
-
-    /// Leaves a second child for the following branch if that would have only one. It would
-    /// otherwise take one from its right neighbor, and so would all full branches after it.
-    fn keep_next_boundary(&mut self, sink: &impl PageSink<T>) {
-        let Some(second) = self.pending.get(self.fitting + 1) else { return };
-        if self.fitting > self.min_elements() && sink.starts_page(self.id, &second.key) {
-            self.fitting -= 1;
         }
     }
 
@@ -236,13 +204,13 @@ impl<T: Extent> TreeLevel<T> {
         let first = elements.first().expect("a page has elements");
         let bytes = content_bytes(&elements);
         let key = first.key.clone();
-        let child = sink.page(self.id, &elements, bytes);
+        let child = sink.page(self.kind, &elements, bytes);
         self.has_pages = true;
 
         // Assign the remaining elements to the next page.
         self.fitting = 0;
         self.fitting_bytes = HEADER_BYTES;
-        self.fit(sink);
+        self.fit();
         Element { key, payload: ElementPayload::Child(child) }
     }
 }

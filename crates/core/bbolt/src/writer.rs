@@ -10,7 +10,7 @@ use crate::format::{
 };
 use crate::layout::{BucketsBuilder, Layout, pages_for};
 use crate::page::PageKind;
-use crate::tree::{Element, ElementPayload, LevelId, PageSink};
+use crate::tree::{Element, ElementPayload, PageSink};
 
 /// Output is buffered until it reaches this size. A page with overflow can produce a larger chunk.
 const CHUNK_BYTES: Threshold = Threshold::new("bbolt: output chunk", 64 * 1024, 8192);
@@ -94,10 +94,10 @@ struct PageEncoder {
 }
 
 impl PageSink<Bytes> for PageEncoder {
-    fn page(&mut self, level: LevelId, elements: &[Element<Bytes>], bytes: usize) -> u64 {
+    fn page(&mut self, kind: PageKind, elements: &[Element<Bytes>], bytes: usize) -> u64 {
         let number = self.pages;
         self.pages += pages_for(bytes);
-        put_page(&mut self.out, number, level.kind(), elements, bytes);
+        put_page(&mut self.out, number, kind, elements, bytes);
         number
     }
 }

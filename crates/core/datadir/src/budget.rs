@@ -37,6 +37,8 @@ use volume::Volume;
 
 /// The kept files rarely change, so only one in this many polls measures them.
 const KEPT_POLLS: u64 = 8;
+/// Records take about this fraction more in `member/snap/db`. The reserve's slack covers the rest.
+const PADDING_DIVISOR: u64 = 6;
 
 /// The space on a member's volumes.
 #[derive(Debug)]
@@ -67,6 +69,9 @@ pub struct SpaceGauge {
     is_full: AtomicBool,
     is_log_waiting: AtomicBool,
     is_snapshot_waiting: AtomicBool,
+    is_database_waiting: AtomicBool,
+    /// `u64::MAX` minus the size of the store that `member/snap/db` can hold.
+    database_scarcity: AtomicU64,
     available: Mutex<AvailableBytes>,
     kept_bytes: AtomicU64,
     /// `u64::MAX` minus the headroom, so that a new gauge is unlimited.
@@ -85,9 +90,22 @@ impl SpaceGauge {
         self.demand.lock().unflushed_bytes = bytes;
     }
 
-    /// Returns the disk space that the store needs to keep writing checkpoints.
+    /// Returns the disk space that the store needs to keep writing checkpoints and its database.
     pub fn demand(&self) -> Demand {
-        *self.demand.lock()
+        let demand = *self.demand.lock();
+        let capacity_bytes = u64::MAX - self.database_scarcity.load(Ordering::Relaxed);
+        let missing_bytes = demand.stored_bytes.saturating_sub(capacity_bytes);
+        Demand { database_bytes: missing_bytes + missing_bytes / PADDING_DIVISOR, ..demand }
+    }
+
+    /// Sets the size of the store that `member/snap/db` can hold without growing.
+    pub(crate) fn set_database_capacity(&self, bytes: u64) {
+        self.database_scarcity.store(u64::MAX - bytes, Ordering::Relaxed);
+    }
+
+    /// Sets whether `member/snap/db` waits for space. The disk then counts as full.
+    pub(crate) fn set_database_waiting(&self, is_waiting: bool) {
+        self.is_database_waiting.store(is_waiting, Ordering::Relaxed);
     }
 
     /// Sets whether the WAL waits for space. The disk then counts as full, whatever the
@@ -114,7 +132,12 @@ impl SpaceGauge {
 
     /// Returns how scarce disk space was at the last sample, on the member's worst volume.
     pub fn pressure(&self) -> Pressure {
-        let causes = [&self.is_full, &self.is_log_waiting, &self.is_snapshot_waiting];
+        let causes = [
+            &self.is_full,
+            &self.is_log_waiting,
+            &self.is_snapshot_waiting,
+            &self.is_database_waiting,
+        ];
         if causes.iter().any(|cause| cause.load(Ordering::Relaxed)) {
             Pressure::Full
         } else if self.is_low.load(Ordering::Relaxed) {
@@ -227,8 +250,9 @@ impl Budget {
         let store = measure(self.dir.store());
 
         // The data since the last checkpoint is only in the WAL, and fills about a segment at most.
-        let copied = store.replaced + wal.replaced.min(self.log_segment_bytes);
-        let store = RebuildBytes { copied, ..store }.plus(measure(self.dir.snap()));
+        let snap = measure(self.dir.snap());
+        let copied = store.replaced + snap.replaced + wal.replaced.min(self.log_segment_bytes);
+        let store = RebuildBytes { copied, ..store }.plus(snap);
         match &self.log {
             Some(log) => {
                 self.store_space().rebuild_shortfall(store) + self.space(log).rebuild_shortfall(wal)
@@ -248,7 +272,8 @@ impl Budget {
             AvailableBytes { store: known(store, store_bytes), log: known(log, log_bytes) };
 
         let pressure = store.pressure().max(log.pressure());
-        let headroom = store.headroom().min(log.headroom());
+        let is_waiting = self.gauge.is_database_waiting.load(Ordering::Relaxed);
+        let headroom = if is_waiting { 0 } else { store.headroom().min(log.headroom()) };
         self.gauge.is_low.store(pressure >= Pressure::Low, Ordering::Relaxed);
         self.gauge.is_full.store(pressure == Pressure::Full, Ordering::Relaxed);
         self.gauge.scarcity.store(u64::MAX - headroom, Ordering::Relaxed);
@@ -301,7 +326,7 @@ impl Budget {
     fn volume_of(&self, writer: Writer) -> &Volume {
         match writer {
             Writer::Log => self.log.as_ref().unwrap_or(&self.store),
-            Writer::Store | Writer::Optional => &self.store,
+            Writer::Store | Writer::Database | Writer::Optional => &self.store,
         }
     }
 

@@ -71,9 +71,9 @@ pub fn defragment(
 
     replace_segments(fs.as_ref(), dir, &mut state, &wal)?;
     let view = state.store.view();
-    etcd_db::write_snap_file(fs.as_ref(), dir, &view)?;
+    etcd_db::write_snap_file(fs.as_ref(), dir, &view.snap_file())?;
     if db.origin() != Some(Origin::Placeholder) {
-        db.rewrite(&view, now_ms, &mut |_| Ok(()))?;
+        db.rewrite(&view, now_ms, &|| true)?;
     }
 
     wal.restart_at(&meta, &state.entries.load(fs.as_ref())?)?;

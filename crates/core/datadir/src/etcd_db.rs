@@ -7,37 +7,33 @@
 //! Invariants:
 //! - The file is either a complete database or a *placeholder*: a small file that states why there
 //!   is no database, and that etcd and all restore tools reject.
-//! - The database is never ahead of the durable log. It may be behind: etcd then replays the log,
-//!   or refuses to start if the log records a later snapshot.
+//! - The database is never ahead of the durable log. etcd replays what it lacks, so the WAL's
+//!   record of a checkpoint waits for it ([`WaitingRecord`]).
 //! - A new file is locked before it is renamed into place, so etcd, which waits for that lock,
 //!   never runs concurrently with the member.
 //!
-//! [`RefreshPolicy`] decides when to write. The caller provides the thread, the clock and the free
-//! space.
+//! The caller provides the thread and the clock.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quoin_store::{ExportError, View};
+use quoin_store::{DbContents, ExportError, View};
 use quoin_vfs::{File, FileSystem, Lock, OpenMode, create_locked, rename_open};
 use quoin_wal::{Wal, WalError};
 use thiserror::Error;
 
-use crate::DataDir;
-use crate::Rebuild;
+use crate::budget::Writer;
+use crate::{Budget, DataDir, Rebuild};
 
-mod policy;
-mod refresh;
+mod rules;
 mod snap_files;
+mod update;
 
-pub use policy::{
-    PlaceholderReason, RefreshAction, RefreshInputs, RefreshPolicy, Refreshed, has_space,
-    should_release,
-};
 pub use quoin_bbolt::{Origin, Stamp};
-pub use refresh::RefreshProgress;
+pub use rules::{PlaceholderReason, WaitingRecord};
 pub use snap_files::{add_snap_file, guard_version, write_snap_file};
+pub use update::Updated;
 
 /// Name prefix of temporary files. etcd also removes files with this prefix.
 const TEMP_PREFIX: &str = "db.tmp";
@@ -50,7 +46,10 @@ pub struct EtcdDb {
     /// The file lock, or `None` while the file does not exist.
     lock: Option<Box<dyn Lock>>,
     /// The database in place, if this process has written or read it.
-    known: Option<refresh::KnownDb>,
+    known: Option<update::KnownDb>,
+    /// The last entry of the copy that the member has started with, while that file is in place.
+    inherited_index: u64,
+    budget: Option<Arc<Budget>>,
     quota_bytes: u64,
 }
 
@@ -70,11 +69,10 @@ pub enum EtcdDbError {
     #[error(transparent)]
     Export(#[from] ExportError),
     /// The disk is full, or the write would leave too little free space.
-    #[error("not enough free disk space")]
+    #[error("not enough free disk space; --snap-db-max-age=0 saves that of member/snap/db")]
     NoSpace,
-    /// The caller canceled the refresh, the file gained a second link during an append, or the view
-    /// comes from a snapshot that the WAL does not record yet.
-    #[error("the refresh was canceled")]
+    /// The caller canceled the update, or the view must not be written yet.
+    #[error("the update was canceled")]
     Canceled,
     /// The file system failed.
     #[error("cannot write {path:?}: {source}")]
@@ -102,6 +100,8 @@ impl EtcdDb {
             dir: dir.clone(),
             lock: None,
             known: None,
+            inherited_index: 0,
+            budget: None,
             quota_bytes: u64::MAX,
         };
 
@@ -122,7 +122,7 @@ impl EtcdDb {
         };
         db.lock = Some(lock.map_err(lock_failed(&path))?);
         if is_new && db.bytes() == 0 {
-            db.refresh(&quoin_store::Store::new().view(), 0, &mut |_| Ok(()))?;
+            db.rewrite(&quoin_store::Store::new().view(), 0, &|| true)?;
         }
         Ok(db)
     }
@@ -137,7 +137,10 @@ impl EtcdDb {
     pub fn recovered(&mut self) -> Result<(), EtcdDbError> {
         let snap = self.dir.snap();
         if !self.exists(&self.path())? {
-            return self.write_placeholder(PlaceholderReason::Pending);
+            return self.replace_with_placeholder(PlaceholderReason::Pending);
+        }
+        if let Some(Origin::Copy(stamp)) = self.origin() {
+            self.inherited_index = stamp.index;
         }
 
         for name in self.fs.list(&snap).map_err(failed(&snap))? {
@@ -179,32 +182,61 @@ impl EtcdDb {
         self.fs.open(&self.path(), OpenMode::Read).and_then(|file| file.len()).unwrap_or(0)
     }
 
-    /// Replaces the database with a placeholder that states `reason`.
+    /// Replaces the database with a placeholder if it must not be kept: because the operator has
+    /// turned it off, or during a rebuild. Returns the reason then, and whether the file is new.
     ///
     /// # Errors
     /// Fails on an I/O error. If the disk stays full, the file consists of zeros instead.
-    pub fn write_placeholder(&mut self, reason: PlaceholderReason) -> Result<(), EtcdDbError> {
+    pub fn withhold(
+        &mut self,
+        is_enabled: bool,
+    ) -> Result<Option<(PlaceholderReason, bool)>, EtcdDbError> {
+        let reason = if !is_enabled {
+            PlaceholderReason::Disabled
+        } else if matches!(Rebuild::read(self.fs.as_ref(), &self.dir), Ok(Some(_))) {
+            PlaceholderReason::Rebuilding
+        } else {
+            return Ok(None);
+        };
+        if let Some(budget) = &self.budget {
+            budget.gauge().set_database_capacity(u64::MAX);
+            budget.gauge().set_database_waiting(false);
+        }
+
+        // bbolt does not open a placeholder that is only a head.
+        let is_whole = self.bytes() > Origin::replaced_head().len() as u64;
+        let is_new = !is_whole || self.origin() != Some(Origin::Placeholder);
+        if is_new {
+            self.replace_with_placeholder(reason)?;
+        }
+        Ok(Some((reason, is_new)))
+    }
+
+    fn replace_with_placeholder(&mut self, reason: PlaceholderReason) -> Result<(), EtcdDbError> {
+        let fs = self.budget.as_ref().map_or_else(|| self.fs.clone(), |it| it.fs(Writer::Store));
+        let fs = fs.as_ref();
         let placeholder = Origin::placeholder(reason.text());
         let write =
             |file: &dyn File, path: &Path| file.write_at(&placeholder, 0).map_err(failed(path));
-        match self.replace(write) {
+        match self.replace(fs, write) {
             Err(EtcdDbError::NoSpace) => {}
             other => return other,
         }
 
         // A sparse file uses no blocks, and bbolt rejects its zeros. It frees those of the old
         // file, which is not truncated because a backup may be reading it or have a link to it.
-        self.replace(|file, path| file.set_len(placeholder.len() as u64).map_err(failed(path)))?;
-        self.replace(write)
+        let bytes = placeholder.len() as u64;
+        self.replace(fs, |file, path| file.set_len(bytes).map_err(failed(path)))?;
+        self.replace(fs, write)
     }
 
     /// Atomically replaces `member/snap/db` with a file that `fill` writes, and moves the lock to
     /// it.
     fn replace(
         &mut self,
+        fs: &dyn FileSystem,
         fill: impl FnOnce(&dyn File, &Path) -> Result<(), EtcdDbError>,
     ) -> Result<(), EtcdDbError> {
-        let fs = self.fs.as_ref();
         let snap = self.dir.snap();
         create_snap_dir(fs, &self.dir)?;
 
@@ -212,14 +244,13 @@ impl EtcdDb {
         let lock = publish(fs, &snap.join(TEMP_PREFIX), &path, &mut self.lock, fill)?;
         let old_lock = self.lock.replace(lock);
         self.known = None;
+        self.inherited_index = 0;
         fs.sync_dir(&snap).map_err(failed(&snap))?;
 
         // A waiting etcd has the old file open and acquires its lock next, so invalidate that file.
         // This must follow the sync, because until then a crash can restore the old file.
         if let Some(old_lock) = old_lock {
-            old_lock
-                .invalidate_if_unlinked(&Origin::placeholder("Replaced."))
-                .map_err(failed(&snap))?;
+            old_lock.invalidate_if_unlinked(&Origin::replaced_head()).map_err(failed(&snap))?;
         }
         Ok(())
     }
@@ -253,12 +284,12 @@ pub fn write_new(
     view: &View,
     now_ms: u64,
 ) -> Result<(), EtcdDbError> {
-    write_snap_file(fs, dir, view)?;
+    write_snap_file(fs, dir, &view.snap_file())?;
 
     let snap = dir.snap();
-    let target = refresh::TargetState::new(view, now_ms, refresh::UNSHARED_SYNC_BYTES)?;
+    let target = update::TargetState { view, now_ms, budget: None, proceed: &|| true };
     publish(fs, &snap.join(TEMP_PREFIX), &snap.join("db"), &mut None, |file, path| {
-        refresh::write_whole(file, path, &target, &mut |_, _| Ok(())).map(drop)
+        target.write_whole(&mut DbContents::default(), file, path, 0)
     })?;
     fs.sync_dir(&snap).map_err(failed(&snap))
 }

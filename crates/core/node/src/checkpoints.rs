@@ -86,6 +86,8 @@ pub(crate) struct CheckpointScheduler {
     last_index: Index,
     /// Log index of the newest checkpoint passed to the WAL for recording.
     logged: Index,
+    /// Log index of the newest checkpoint that this process has written.
+    written: Index,
     /// Size of the last checkpoint file.
     last_bytes: u64,
     /// The last entry of the newest sealed WAL segment, until it is applied.
@@ -152,6 +154,7 @@ impl CheckpointScheduler {
             last_bytes: 0,
             sealed: None,
             log_bytes_at_seal: None,
+            written: Index::ZERO,
             unreleased: None,
             awaits_seal_since: None,
             log_bytes: 0,
@@ -257,7 +260,7 @@ impl CheckpointScheduler {
     /// no repair is pending.
     pub(crate) fn prepare_stop(&mut self) -> bool {
         self.is_stopping = true;
-        self.last_unreplayable <= self.logged && self.to_log.is_none() && !self.awaits_repair()
+        self.last_unreplayable <= self.logged && !self.has_unlogged() && !self.awaits_repair()
     }
 
     /// Records that a snapshot from the leader was installed at `index`. The installation writes
@@ -303,6 +306,7 @@ impl CheckpointScheduler {
         self.has_failed = index_bytes.is_none();
 
         if let Some(index_bytes) = index_bytes {
+            self.written = self.last_index;
             self.last_bytes = index_bytes;
             self.uncovered_bytes = 0;
             if !self.is_behind {
@@ -344,12 +348,12 @@ impl CheckpointScheduler {
 
     /// Returns true if a checkpoint is waiting to be recorded in the WAL.
     pub(crate) fn has_unlogged(&self) -> bool {
-        self.to_log.is_some()
+        self.to_log.is_some() || self.logged < self.written
     }
 
-    /// Returns true until the last checkpoint is written, installed and passed to the WAL.
+    /// Returns true until the last checkpoint is written and installed.
     pub(crate) fn is_busy(&self, store: &Store) -> bool {
-        self.in_progress || store.is_installing_checkpoint() || self.has_unlogged()
+        self.in_progress || store.is_installing_checkpoint()
     }
 
     /// Returns true if the last checkpoint has failed.
@@ -551,6 +555,7 @@ impl CheckpointScheduler {
             index_bytes: store.checkpoint_bytes().max(head_bytes) + store.key_files().0,
             collection_bytes: store.collection_bytes(),
             stored_bytes: view.size() as u64,
+            database_bytes: 0,
             log,
         }
     }

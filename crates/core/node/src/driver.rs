@@ -75,7 +75,9 @@ pub enum NodeInput<C: ClientWaiters> {
     /// The entries read from the WAL for a lagging follower, or `None` if the read failed.
     Backfilled(Option<Vec<Entry>>),
     /// The checkpoint that was written, or `None` if the write failed.
-    Checkpointed(Option<Box<(SnapshotMeta, WrittenCheckpoint)>>),
+    Checkpointed(Option<Box<WrittenCheckpoint>>),
+    /// That checkpoint may be recorded in the WAL, which then releases the segments before it.
+    RecordCheckpoint(Box<SnapshotMeta>),
     /// The last entry of a newly sealed WAL segment. Only affects when checkpoints start.
     LogSealed(Index),
     /// Whether store files are corrupt, so that salvage may need WAL segments that the member does
@@ -222,7 +224,8 @@ pub fn handle_input<E: Environment>(
 
 fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result<(), StepError> {
     assert!(
-        !node.is_reading_log() || matches!(input, NodeInput::Checkpointed(_)),
+        !node.is_reading_log()
+            || matches!(input, NodeInput::Checkpointed(_) | NodeInput::RecordCheckpoint(_)),
         "a node gets no input before its store has caught up with Raft"
     );
 
@@ -244,7 +247,8 @@ fn dispatch<C: ClientWaiters>(node: &mut Node<C>, input: NodeInput<C>) -> Result
         NodeInput::SnapshotSent(peer, ok) => node.report_snapshot(peer, ok),
         NodeInput::Undialable(peer) => node.report_undialable(peer),
         NodeInput::Backfilled(entries) => node.backfilled(entries),
-        NodeInput::Checkpointed(written) => node.checkpointed(written.map(|written| *written)),
+        NodeInput::Checkpointed(written) => node.install_checkpoint(written.map(|it| *it)),
+        NodeInput::RecordCheckpoint(meta) => node.checkpoints.announce(*meta),
         NodeInput::LogSealed(index) => node.checkpoints.log_sealed(index),
         NodeInput::PinLog(pins) => node.pin_log(pins),
         NodeInput::RepairCheckpoint => node.repair_checkpoint(),

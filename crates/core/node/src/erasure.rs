@@ -35,6 +35,9 @@ impl<C: ClientWaiters> Node<C> {
         if step == ErasureStep::Checkpoint {
             return true;
         }
+        if self.checkpoints.has_unlogged() {
+            return false;
+        }
 
         let release = self.checkpoints.logged().min(requested.log_limit);
         self.erased = Some(FinishedErasure { is_complete: step == ErasureStep::Done, release });

@@ -435,18 +435,27 @@ impl<C: ClientWaiters> Node<C> {
         self.raft.report_snapshot(peer, ok);
     }
 
-    /// Reports that a checkpoint is durable, or that writing it failed (`None`).
+    /// Reports that a checkpoint is durable and may be recorded in the WAL at once, or that writing
+    /// it failed (`None`).
     pub fn checkpointed(&mut self, written: Option<(SnapshotMeta, WrittenCheckpoint)>) {
-        let index_bytes = written.as_ref().map(|(_, written)| written.index_bytes);
+        let (meta, written) = written.unzip();
+        self.install_checkpoint(written);
+        if let Some(meta) = meta {
+            self.checkpoints.announce(meta);
+        }
+    }
+
+    /// Like [`Self::checkpointed`], for a checkpoint that is recorded later.
+    pub(crate) fn install_checkpoint(&mut self, written: Option<WrittenCheckpoint>) {
+        let index_bytes = written.as_ref().map(|written| written.index_bytes);
         self.checkpoints.finished(self.now, index_bytes);
 
-        if let Some((meta, written)) = written {
+        if let Some(written) = written {
             if written.is_collection_blocked {
                 self.checkpoints.collection_blocked();
             }
             self.housekeeping.mark_pending();
             self.store.install_checkpoint(written);
-            self.checkpoints.announce(meta);
         }
     }
 

@@ -20,6 +20,7 @@
 //! | | `scheduledCompactRev`, `finishedCompactRev` | a revision, encoded as in `key` |
 //! | | `quoinV2Store` | the v2 keys, which etcd ignores; see `v2_row` |
 //! | | `storageVersion` | `3.7.0`; since 3.6 |
+//! | `quoinV2Nodes` | the start of a path | the v2 keys of a file that [`DbContents`] updates |
 //!
 //! etcd 3.4 does not know `term` and `confState` and leaves stale values in place. While the
 //! cluster version is 3.4 or lower, export omits those rows and import ignores them.
@@ -31,6 +32,7 @@
 //! An import validates all rows, but keeps only the locations of the records. The records stay in
 //! the file until a checkpoint copies them.
 
+mod contents;
 mod export;
 mod export_error;
 mod import;
@@ -40,17 +42,16 @@ mod replay;
 mod rows;
 #[cfg(test)]
 mod tests;
-mod update;
 mod v2;
 mod v2_row;
 
+pub use contents::{DbContents, DbOutput};
 pub use export::DbExport;
 pub use export_error::ExportError;
 pub use import::{DbImport, ImportError};
 pub(crate) use receive::remove_staged_and_spooled;
 pub use receive::{AnnouncedSnapshot, ReceiveError, ReceivedDatabase};
 pub use replay::ClusterReplay;
-pub use update::DbUpdate;
 pub use v2::SnapFile;
 
 const ALARM: &str = "alarm";

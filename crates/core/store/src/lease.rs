@@ -21,6 +21,8 @@ pub(crate) struct Leases {
     by_id: Tree<LeaseEntry>,
     /// Wrapping sum of the hashes of all lease IDs, used in the state hash.
     sum: u64,
+    /// Counts the changes of anything but the attached keys. It is local to this process.
+    changes: u64,
 }
 
 /// The stored fields of a lease. The ID is the tree key.
@@ -105,12 +107,14 @@ impl Leases {
         let row = LeaseEntry { ttl_s, remaining_ttl_s, keys: Tree::default() };
         self.by_id.upsert(&ordered(id), |slot| *slot = row);
         self.sum = self.sum.wrapping_add(lease_hash(id));
+        self.changes += 1;
     }
 
     /// Removes a lease and returns its attached keys in ascending order.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<Vec<Vec<u8>>, Error> {
         let row = self.by_id.remove(&ordered(id)).ok_or(Error::LeaseNotFound)?;
         self.sum = self.sum.wrapping_sub(lease_hash(id));
+        self.changes += 1;
         // The order determines the sub revisions of the deletions, so it must be the same on all
         // members.
         Ok(row.keys.iter().map(|slot| slot.key()).collect())
@@ -122,6 +126,7 @@ impl Leases {
         // the lease.
         if self.contains(id) {
             self.by_id.upsert(&ordered(id), |row| row.remaining_ttl_s = remaining_ttl_s);
+            self.changes += 1;
         }
     }
 
@@ -157,6 +162,11 @@ impl Leases {
 
     pub(crate) fn len(&self) -> usize {
         self.by_id.count().total
+    }
+
+    /// Returns a number that changes with each grant, revocation and lease checkpoint.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Returns the sum of the hashes of all lease IDs. It is part of the state hash, which members

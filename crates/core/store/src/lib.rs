@@ -76,8 +76,8 @@ pub use auth::{
     Auth, AuthChange, AuthReply, Password, PermissionChecker, RequestUser, without_secrets,
 };
 pub use bbolt::{
-    AnnouncedSnapshot, ClusterReplay, DbExport, DbImport, DbUpdate, ExportError, ImportError,
-    ReceiveError, ReceivedDatabase, SnapFile,
+    AnnouncedSnapshot, ClusterReplay, DbContents, DbExport, DbImport, DbOutput, ExportError,
+    ImportError, ReceiveError, ReceivedDatabase, SnapFile,
 };
 pub use check::{
     MAX_TXN_DEPTH, check_delete, check_put, check_range, check_range_stream, check_txn,

@@ -342,6 +342,12 @@ marks! {
     WroteWithoutMinority,
     /// The WAL had used up its reserve.
     LogWaitedForSpace,
+    /// `member/snap/db` was compared with the model after a crash.
+    DatabaseChecked,
+    /// That file dropped a part of its compacted records.
+    DatabaseSwept,
+    /// That file did not fit.
+    DatabaseWaitedForSpace,
     /// A checkpoint failed for lack of space.
     CheckpointDoesNotFit,
     /// A leader's snapshot was rejected for lack of space.

@@ -97,6 +97,8 @@ pub(crate) enum ProcessEvent {
     /// The log thread finishes a sync.
     Sync,
     WriteCheckpoint(SnapshotMeta, Box<Checkpoint>),
+    /// A written checkpoint starts to wait for `member/snap/db`.
+    RecordCheckpoint(SnapshotMeta),
     Spare(SpareJob),
     /// Entries are read from the WAL for a lagging follower.
     Backfill(EntrySpan),

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quoin_datadir::budget::{Budget, Pressure};
+use quoin_datadir::etcd_db::EtcdDb;
 use quoin_node::{ClientWaiters, LogWork, Node, RequestIds};
-use quoin_raft::{Entry, Index, NodeId, Term};
-use quoin_store::{TransferReceiver, View};
+use quoin_raft::{Entry, Index, NodeId, SnapshotMeta, Term};
+use quoin_store::{CompactionHash, TransferReceiver, View};
 use quoin_vfs::{FaultFs, MemFs};
 use quoin_wal::Wal;
 
@@ -88,6 +89,18 @@ pub(crate) struct SpaceWatch {
     pub(crate) term: Term,
 }
 
+/// A member's `member/snap/db`.
+#[derive(Debug)]
+pub(crate) struct SimDatabase {
+    pub(crate) file: EtcdDb,
+    /// The compactions since its last update.
+    pub(crate) compactions: Vec<CompactionHash>,
+    /// The checkpoints whose records wait for the file, and since when.
+    pub(crate) waiting: VecDeque<(Time, SnapshotMeta)>,
+    /// The last checkpoint that may be recorded although the file lacks it.
+    pub(crate) excused: Index,
+}
+
 /// A running member: the state that the server's threads would own.
 #[derive(Debug)]
 pub(crate) struct SimProcess {
@@ -95,6 +108,8 @@ pub(crate) struct SimProcess {
     pub(crate) wal: Wal,
     pub(crate) budget: Arc<Budget>,
     pub(crate) space: SpaceWatch,
+    /// Only a member with a finite disk has one.
+    pub(crate) database: Option<SimDatabase>,
     pub(crate) ids: RequestIds,
     /// The view published to readers.
     pub(crate) view: View,

@@ -152,6 +152,8 @@ pub(crate) struct SpacePlan {
     pub(crate) quota_bytes: u64,
     /// The size of a volume, which a neighbor shares.
     pub(crate) volume_bytes: u64,
+    /// Whether the members keep `member/snap/db`.
+    pub(crate) has_database: bool,
 }
 
 impl SpacePlan {
@@ -162,7 +164,9 @@ impl SpacePlan {
 
     /// Returns the disk size of `docs/guides/disk.md`: 5 times the quota, plus 512 MiB.
     pub(crate) fn documented_bytes(self) -> u64 {
-        5 * self.quota_bytes + 16 * Self::SEGMENT_BYTES
+        // Pages are not scaled down, and each of two versions of the database has 16 partial ones.
+        let page_bytes = if self.has_database { 2 * 16 * 4096 } else { 0 };
+        5 * self.quota_bytes + 16 * Self::SEGMENT_BYTES + page_bytes
     }
 }
 
@@ -322,7 +326,7 @@ impl Plan {
 
     /// Sets the quota, the keys that fill it, and a volume of `multiple` times the documented size.
     pub(crate) fn set_quota(&mut self, quota_bytes: u64, multiple: u64) {
-        let mut space = SpacePlan { quota_bytes, volume_bytes: 0 };
+        let mut space = SpacePlan { quota_bytes, volume_bytes: 0, has_database: true };
         space.volume_bytes = multiple * space.documented_bytes();
         self.space = Some(space);
         self.load.bulk_keys = quota_bytes / SpacePlan::VALUE_BYTES * 3 / 4;

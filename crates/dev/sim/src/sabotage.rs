@@ -204,6 +204,10 @@ sabotages! {
     OneDiskStopsWrites,
     /// The leader keeps sending entries to a follower whose disk is full.
     FullDiskUnreported,
+    /// `member/snap/db` does not wait until the log has its entries.
+    DatabaseAheadOfLog,
+    /// The WAL records a checkpoint before that file has its entries.
+    RecordAheadOfDatabase,
 }
 
 /// The pattern of the bugs that are planted in runs of forks.
@@ -293,7 +297,9 @@ impl Sabotage {
             Self::RebuildWithoutSpace
             | Self::ImportLeftoversKept
             | Self::OneDiskStopsWrites
+            | Self::RecordAheadOfDatabase
             | Self::FullDiskUnreported => limit_disks(plan),
+            Self::DatabaseAheadOfLog => slow_down_finite_disks(plan),
             Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
@@ -349,6 +355,11 @@ fn limit_disks(plan: &mut Plan) {
     *plan = plan.clone().with_finite_disk();
 }
 
+fn slow_down_finite_disks(plan: &mut Plan) {
+    limit_disks(plan);
+    plan.faults.slow_disk = Some(SECOND);
+}
+
 fn break_checkpoints(plan: &mut Plan) {
     grow_log_quickly(plan);
     plan.faults.broken_checkpoints = Some(SECOND);
@@ -372,6 +383,10 @@ fn store_many_segments(plan: &mut Plan) {
     plan.duration = 10 * SECOND;
     plan.disk.spare = 0;
     plan.set_quota(24 * SpacePlan::SEGMENT_BYTES, 1);
+    // A shrinking database would free that space.
+    let space = plan.space.as_mut().expect("the disks are finite");
+    space.has_database = false;
+    space.volume_bytes = space.documented_bytes();
 }
 
 fn delay_and_crash(plan: &mut Plan) {

@@ -29,6 +29,7 @@
 
 mod clients;
 mod consensus;
+mod database;
 mod drill;
 mod edits;
 mod effects;
@@ -443,6 +444,10 @@ impl Simulation {
             ProcessEvent::Sync => self.end_sync(member),
             ProcessEvent::WriteCheckpoint(meta, checkpoint) => {
                 self.write_checkpoint(member, meta, *checkpoint)
+            }
+            ProcessEvent::RecordCheckpoint(meta) => {
+                self.record_checkpoint(member, meta);
+                Ok(())
             }
             ProcessEvent::Spare(job) => self.prepare_segment(member, job),
             ProcessEvent::Backfill(span) => self.backfill(member, span),

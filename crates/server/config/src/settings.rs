@@ -197,11 +197,10 @@ settings! {
             origin Quoin,
             "Interval between background scans of all stored data for corruption. 0 \
              disables the scans.";
-        "snap-db-max-age" snap_db_max_age: GoDuration = secs(10 * 60),
+        "snap-db-max-age" snap_db_max_age: GoDuration = secs(1),
             origin Quoin,
-            "Maximum delay before a change is written to member/snap/db, the copy of the \
-             data in etcd's format. 0 replaces that file with a marker that etcd refuses \
-             to open.";
+            "Interval at which changes are written to member/snap/db, the copy of the data \
+             in etcd's format. 0 replaces that file with a marker that etcd rejects.";
         "state-check-interval" state_check_interval: GoDuration = secs(5),
             origin Quoin,
             "Interval between comparisons of this member's state hash with those of its \

@@ -286,6 +286,7 @@ impl ConsensusThread {
         let is_stop_requested = self.handle_inputs();
         if is_stop_requested {
             self.stopping_since.get_or_insert_with(Instant::now);
+            self.deps.member.database_barrier.stop();
             self.check_corruption();
         }
         if self.must_halt() {
@@ -516,6 +517,9 @@ impl ConsensusThread {
 
     /// Hashes an applied compaction, if the hash is needed.
     fn handle_compaction(&mut self, hash: CompactionHash) {
+        if !self.is_replaying {
+            self.deps.member.database_barrier.add_compaction(&hash);
+        }
         let view = self.node.store().view();
         // Garbage collection continues for both compactions, so the earlier one has no end of its
         // own.

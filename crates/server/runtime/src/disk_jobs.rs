@@ -12,7 +12,7 @@ use quoin_datadir::budget::{Budget, Writer};
 use quoin_datadir::{DataDir, etcd_db, rebuild, write_checkpoint};
 use quoin_log as log;
 use quoin_raft::{NodeId, SnapshotMeta};
-use quoin_store::{Checkpoint, View, WriteOptions, WrittenCheckpoint};
+use quoin_store::{Checkpoint, SnapFile, WriteOptions, WrittenCheckpoint};
 use quoin_vfs::FileSystem;
 use quoin_wal::{DurablePosition, EntrySpan, WalMetadata};
 
@@ -97,13 +97,17 @@ impl DiskJobs {
             };
 
             let written = jobs.write_checkpoint(&checkpoint, &mut record_block);
-            if written.is_some() {
-                write_snap_file(jobs.fs.as_ref(), jobs.dir(), checkpoint.view());
-            }
+            let snap_file = written.is_some().then(|| checkpoint.view().snap_file());
 
             // Free the view's records on this thread, before the node releases its own references.
             drop(checkpoint);
-            jobs.report(Input::Checkpointed(written.map(|written| Box::new((meta, written)))));
+            jobs.report(Input::Checkpointed(written.map(Box::new)));
+
+            // The `.snap` file waits too. Gardener takes one without a record for corruption.
+            let Some(snap_file) = snap_file else { return };
+            jobs.member.database_barrier.wait(meta.index.0, &jobs.member.space);
+            write_snap_file(jobs.fs.as_ref(), jobs.dir(), &snap_file);
+            jobs.report(Input::RecordCheckpoint(Box::new(meta)));
         });
         if let Err(error) = spawned {
             let Halted = halt("failed to start a thread", &error.to_string());
@@ -202,8 +206,8 @@ impl DiskJobs {
 
 /// Writes the `.snap` file that etcd before 3.7 expects for each snapshot record. Must be called
 /// before the record is written to the WAL. quoin does not need the file.
-pub(crate) fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) {
-    etcd_db::write_snap_file(fs, dir, view).unwrap_or_else(warn_snap_failed);
+pub(crate) fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, file: &SnapFile) {
+    etcd_db::write_snap_file(fs, dir, file).unwrap_or_else(warn_snap_failed);
 }
 
 fn warn_snap_failed(error: etcd_db::EtcdDbError) {

@@ -21,7 +21,7 @@
 //! - `requests` and `inputs` (queues to the consensus thread), and `responses` (queues back)
 //! - `presence` (clients that leave before their handlers end)
 //! - `consensus_thread`, `admission` (fairness under overload) and `log_thread`
-//! - `log_barrier` (files that wait for the log)
+//! - `log_barrier` (files that wait for the log) and `database_barrier` (the reverse)
 //! - `lending` (turns on other threads) and `polling` (timers of background tasks)
 //! - `peer_network` (the transport interface) and `view_notifier` (wakeups for new views)
 //! - `hashes` (compaction hashes), `hash_requests` (requested hashes), `state_points` (state
@@ -37,6 +37,7 @@ pub mod audit;
 mod channel;
 mod consensus_thread;
 mod corruption;
+mod database_barrier;
 mod defragmentation;
 mod disk_jobs;
 mod halt;
@@ -66,6 +67,7 @@ mod volume_flush;
 
 pub use consensus_thread::{Dependencies, NodeThreads, start};
 pub use corruption::{CorruptionState, FindingKind, restart_for_rebuild};
+pub use database_barrier::DatabaseBarrier;
 pub use defragmentation::{Defragmentations, Defragmented};
 pub use disk_jobs::DiskSettings;
 pub use halt::{Halted, before_restart, halt, restart_member};

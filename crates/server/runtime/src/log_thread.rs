@@ -111,7 +111,7 @@ impl LogThread {
         );
 
         for view in batch.iter().filter_map(|work| work.installed.as_ref()) {
-            write_snap_file(self.fs.as_ref(), self.budget.dir(), view);
+            write_snap_file(self.fs.as_ref(), self.budget.dir(), &view.snap_file());
         }
 
         let started_at = Instant::now();

@@ -101,6 +101,8 @@ pub struct NodeHandle {
     pub store_writer: Arc<Mutex<()>>,
     /// Shows whether the log has caught up with a view.
     pub log_barrier: Arc<LogBarrier>,
+    /// Shows how far `member/snap/db` has caught up with the log.
+    pub database_barrier: crate::DatabaseBarrier,
     follower_lag: ArcSwap<FollowerLag>,
     memory: ArcSwap<MemoryBudget>,
     /// The member's metrics.
@@ -219,6 +221,7 @@ impl NodeHandle {
             corruption: CorruptionState::default(),
             space: Arc::default(),
             log_barrier: Arc::default(),
+            database_barrier: crate::DatabaseBarrier::default(),
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
             is_from_etcd: AtomicBool::new(false),

@@ -14,7 +14,7 @@
 //! - `boot::blank`, `boot::bootstrap`, `boot::discovery`, `boot::srv` and `boot::autopilot`: a
 //!   start without data.
 //! - `boot::client_port` and `boot::shutdown`: readiness, and the order of a stop.
-//! - `boot::etcd_db` and `boot::revision_times`: the tasks that write those files.
+//! - `boot::db_follower` and `boot::revision_times`: the tasks that write those files.
 //! - `boot::host`: what an embedding application provides. `memory`: the memory limit.
 //! - `allocator`: how freed memory returns to the operating system.
 

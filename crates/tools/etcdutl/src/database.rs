@@ -69,7 +69,7 @@ pub(crate) fn rewrite(
 
     // An etcd that is waiting for the lock has the old file open. Invalidate that file, so that
     // etcd cannot serve stale data from it.
-    let invalidated = lock.invalidate_if_unlinked(&Origin::placeholder("Replaced."));
+    let invalidated = lock.invalidate_if_unlinked(&Origin::replaced_head());
     invalidated.map_err(|error| failed("write", path, &error))
 }
 

@@ -50,7 +50,12 @@ impl FileSystem for MeteredFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn File>> {
         match mode {
             OpenMode::Read => self.budget.fs.open(path, mode),
-            // Only the WAL extends an existing file, and it needs no permission.
+            OpenMode::ReadWrite if self.writer == Writer::Database => {
+                let file = self.budget.fs.open(path, mode)?;
+                let end = file.len()?;
+                Ok(self.wrap(file, end))
+            }
+            // Otherwise only the WAL extends an existing file, and it needs no permission.
             OpenMode::ReadWrite => Ok(self.wrap(self.budget.fs.open(path, mode)?, u64::MAX)),
             OpenMode::OrCreate => Ok(self.wrap(self.add_name(|fs| fs.open(path, mode))?, 0)),
         }

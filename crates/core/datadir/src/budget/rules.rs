@@ -5,13 +5,14 @@
 //! | band | size | who may use it |
 //! |---|---|---|
 //! | the WAL's reserve | an eighth of a WAL segment | the WAL; the store, except the last eighth |
-//! | slack | as much again, for the writes in flight when the disk becomes full | also the store |
+//! | slack | as much again, for the writes in flight | also the store and the database |
 //! | working space | the index, and the live records of the largest segment | also the store |
 //! | the next checkpoint | the records that are only in memory | also the store |
-//! | margin | 128 MB and an eighth of the store, at most four times the store | also the store |
+//! | the database | what `member/snap/db` has yet to grow by | also the store and the database |
+//! | margin | 128 MB and an eighth of the store, at most four times the store | the same |
 //! | the rest | | also optional files |
 //!
-//! The first four bands are the *reserve*. The member lacks space once the whole margin is
+//! The first five bands are the *reserve*. The member lacks space once the whole margin is
 //! used, and optional files give way once part of it is.
 
 use quoin_wal::LogSpace;
@@ -38,8 +39,10 @@ pub enum Writer {
     Log,
     /// Checkpoints, garbage collection, received snapshots, imports and markers.
     Store,
-    /// Files that the member can do without: the preallocated WAL segment, `member/snap/db` and a
-    /// backup's staging files.
+    /// `member/snap/db`. It leaves the store the space to free more.
+    Database,
+    /// Files that the member can do without: the preallocated WAL segment and a backup's staging
+    /// files.
     Optional,
 }
 
@@ -54,6 +57,8 @@ pub struct Demand {
     pub collection_bytes: u64,
     /// The size of the stored data.
     pub stored_bytes: u64,
+    /// The growth with which `member/snap/db` catches up with that data.
+    pub database_bytes: u64,
     /// Whether checkpoints keep the WAL short.
     pub log: LogBacklog,
 }
@@ -121,12 +126,11 @@ impl RebuildBytes {
 impl Space {
     /// Returns the space that the member keeps from other processes.
     ///
-    /// It covers the next checkpoint and garbage collection. The WAL's reserve counts twice, to
-    /// allow for the writes in flight when the disk becomes full.
+    /// It covers the next checkpoint, garbage collection and the database. The WAL's reserve counts
+    /// twice, to allow for the writes in flight when the disk becomes full.
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
-        let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
-        2 * self.log_bytes() + index_bytes + collection_bytes + unflushed_bytes
+        self.floor(Writer::Database) + self.log_bytes() + self.demand.database_bytes
     }
 
     /// Returns how much more the member may write before it lacks space.
@@ -141,6 +145,10 @@ impl Space {
         match writer {
             Writer::Log => 0,
             Writer::Store => self.log_bytes() / LOG_FLOOR_DIVISOR,
+            Writer::Database => {
+                let Demand { unflushed_bytes, index_bytes, collection_bytes, .. } = self.demand;
+                self.log_bytes() + index_bytes + collection_bytes + unflushed_bytes
+            }
             Writer::Optional => self.reserve_bytes() + self.margin_bytes(),
         }
     }
@@ -158,10 +166,15 @@ impl Space {
         self.allowance(Writer::Optional) >= bytes.saturating_add(self.margin_bytes())
     }
 
-    /// Returns whether space is so low that optional files, such as `member/snap/db` and the
-    /// preallocated WAL segment, must be removed.
+    /// Returns whether a new `member/snap/db` of `bytes` fits, and leaves the member some headroom.
     #[must_use]
-    pub fn must_give_way(&self) -> bool {
+    pub fn fits_database(&self, bytes: u64) -> bool {
+        self.allowance(Writer::Database) > bytes + self.log_bytes()
+    }
+
+    /// Returns whether space is so low that optional files and unused pages must give way.
+    #[must_use]
+    pub fn is_low(&self) -> bool {
         self.allowance(Writer::Optional) == 0
     }
 
@@ -174,7 +187,7 @@ impl Space {
     pub fn for_log(&self) -> LogSpace {
         if self.headroom() == 0 || self.free_bytes < self.resumption_bytes() {
             LogSpace::Full
-        } else if self.must_give_way() {
+        } else if self.is_low() {
             LogSpace::Low
         } else {
             LogSpace::Ample
@@ -223,7 +236,7 @@ impl Space {
         self.reserve_bytes() + self.log_reserve_bytes.min(self.reserve_bytes())
     }
 
-    /// Returns the free space in which all optional files fit: two WAL segments, and
+    /// Returns the free space in which everything fits: two more WAL segments, and a new
     /// `member/snap/db`, which can take twice the size of the stored data.
     pub(super) fn plenty_bytes(&self) -> u64 {
         let segment_bytes = self.log_reserve_bytes * LOG_RESERVE_DIVISOR;

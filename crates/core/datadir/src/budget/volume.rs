@@ -159,7 +159,7 @@ impl Volume {
             // The WAL may use everything, so its hot path measures nothing.
             Writer::Log => u64::MAX,
             // The last probe may be out of date, so a hidden limit is left to the kernel.
-            Writer::Store => {
+            Writer::Store | Writer::Database => {
                 let needs = needs();
                 let free_bytes = self.shown_bytes(&self.reserve.lock());
                 Space { free_bytes, ..needs }.allowance(writer)

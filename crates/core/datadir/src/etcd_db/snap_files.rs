@@ -6,7 +6,7 @@
 
 use std::io;
 
-use quoin_store::{AppliedEntry, SnapFile, View};
+use quoin_store::{SnapFile, View};
 use quoin_vfs::FileSystem;
 
 use super::{EtcdDbError, TEMP_PREFIX, create_snap_dir, failed, publish};
@@ -25,30 +25,29 @@ const UNREAD_SINCE: (u64, u64) = (3, 7);
 /// # Errors
 /// Fails on an I/O error.
 pub fn add_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
-    let AppliedEntry { index, term } = view.applied();
-    if index == 0 {
-        return Ok(());
-    }
-    write(fs, dir, view, index, term)
+    if view.applied().index == 0 { Ok(()) } else { write(fs, dir, &view.snap_file()) }
 }
 
-/// Writes the `.snap` file for `view` and removes old ones. Does nothing for an empty store.
+/// Writes the `.snap` file `file` and removes old ones. Does nothing for an empty store.
 ///
 /// # Errors
 /// Fails on an I/O error.
-pub fn write_snap_file(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<(), EtcdDbError> {
-    let AppliedEntry { index, term } = view.applied();
-    if index == 0 {
+pub fn write_snap_file(
+    fs: &dyn FileSystem,
+    dir: &DataDir,
+    file: &SnapFile,
+) -> Result<(), EtcdDbError> {
+    if file.index == 0 {
         return Ok(());
     }
-    write(fs, dir, view, index, term)?;
+    write(fs, dir, file)?;
 
     let snap = dir.snap();
     let names = fs.list(&snap).map_err(failed(&snap))?;
     // Names sort by term and index. Skip newer files, which another thread may have written.
     // The file at index 0 belongs to `guard_version` and must stay.
     let guard = SnapFile::name(0, 0);
-    let newest = SnapFile::name(index, term);
+    let newest = SnapFile::name(file.index, file.term);
     let is_old = |name: &&String| name.ends_with(".snap") && guard < **name && **name <= newest;
     for name in names.iter().filter(is_old).rev().skip(SNAP_FILES_MAX) {
         match fs.remove(&snap.join(name)) {
@@ -76,7 +75,7 @@ pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<
     let exists = fs.exists(&path).map_err(failed(&path))?;
 
     if is_needed && !exists {
-        write(fs, dir, view, 0, 0)?;
+        write(fs, dir, &SnapFile { index: 0, term: 0, ..view.snap_file() })?;
     } else if !is_needed && exists {
         fs.remove(&path).map_err(failed(&path))?;
         fs.sync_dir(&dir.snap()).map_err(failed(&path))?;
@@ -84,16 +83,8 @@ pub fn guard_version(fs: &dyn FileSystem, dir: &DataDir, view: &View) -> Result<
     Ok(())
 }
 
-/// Durably writes an etcd `.snap` file with the membership and the v2 store of `view`, labeled with
-/// `index` and `term`.
-fn write(
-    fs: &dyn FileSystem,
-    dir: &DataDir,
-    view: &View,
-    index: u64,
-    term: u64,
-) -> Result<(), EtcdDbError> {
-    let file = SnapFile { index, term, conf: view.conf(), v2_store: view.v2().to_json().into() };
+fn write(fs: &dyn FileSystem, dir: &DataDir, file: &SnapFile) -> Result<(), EtcdDbError> {
+    let SnapFile { index, term, .. } = *file;
     let bytes = file.encode();
 
     create_snap_dir(fs, dir)?;

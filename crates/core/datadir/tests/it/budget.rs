@@ -13,6 +13,7 @@ use crate::fixtures::{OPTIONS, dir};
 const CAPACITY: u64 = 1 << 20;
 const BLOCK: usize = 256;
 const DEMAND: Demand = Demand {
+    database_bytes: 0,
     unflushed_bytes: 4 << 10,
     index_bytes: 8 << 10,
     collection_bytes: 16 << 10,

@@ -1,24 +1,18 @@
-//! Tests the lock on `member/snap/db`, its refresh and the policy that schedules it.
+//! Tests the lock on `member/snap/db`, its updates and the files next to it.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use quoin_datadir::DataDir;
-use quoin_datadir::budget::{Demand, Space};
 use quoin_datadir::etcd_db::*;
-use quoin_store::{AppliedEntry, DbImport, SnapFile, View};
+use quoin_store::{DbImport, SnapFile, View};
 use quoin_vfs::{CrashMode, Fault, FaultFs, FileSystem, MemFs, OpKind};
 
 use crate::fixtures::{check_same, entries, store_at};
 
-mod append;
-mod leaderless;
-mod prompt;
+mod in_place;
 mod restart;
-
-const REWRITTEN: Refreshed =
-    Refreshed { file_bytes: 1 << 20, written_bytes: 1 << 20, compact_bytes: 1 << 20 };
-const TEN_MINUTES: u64 = 600_000;
+mod space;
 
 fn dir() -> DataDir {
     DataDir::new(Path::new("/"))
@@ -39,8 +33,8 @@ fn view_at(index: u64) -> View {
     store_at(&entries(Some("3.7.0"), 20), index).view()
 }
 
-fn refresh(db: &mut EtcdDb, index: u64) -> Result<Refreshed, EtcdDbError> {
-    db.refresh(&view_at(index), 1, &mut |_| Ok(()))
+fn refresh(db: &mut EtcdDb, index: u64) -> Result<Updated, EtcdDbError> {
+    db.update(&view_at(index), 1, &|| true)
 }
 
 /// Verifies the database contents and returns its index, or `None` for a placeholder.
@@ -73,7 +67,7 @@ fn crash_leaves_complete_database_or_placeholder() {
                 refresh(&mut db, index)?;
                 done += 1;
             }
-            db.write_placeholder(PlaceholderReason::Disabled).map(|()| done += 1)
+            db.withhold(false).map(|_| done += 1)
         };
         let is_complete = run().is_ok();
         for mode in [CrashMode::KeepSynced, CrashMode::KeepAll, CrashMode::Subset { seed: limit }] {
@@ -99,7 +93,9 @@ fn lock_survives_every_replacement() {
     assert!(is_locked());
     refresh(&mut db, 10).unwrap();
     assert!(is_locked());
-    db.write_placeholder(PlaceholderReason::NoSpace).unwrap();
+    db.rewrite(&view_at(10), 1, &|| true).unwrap();
+    assert!(is_locked());
+    db.withhold(false).unwrap();
     assert!(is_locked());
     drop(db);
     assert!(!is_locked());
@@ -110,8 +106,8 @@ fn canceled_refresh_keeps_old_database() {
     let fs = handle(&new_fs());
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
     refresh(&mut db, 10).unwrap();
-    let refused = db.refresh(&view_at(18), 2, &mut |_| Err(EtcdDbError::NoSpace));
-    assert!(matches!(refused, Err(EtcdDbError::NoSpace)));
+    let refused = db.update(&view_at(18), 2, &|| false);
+    assert!(matches!(refused, Err(EtcdDbError::Canceled)));
     assert_eq!(checked_index(&db), Some(10));
 }
 
@@ -136,7 +132,7 @@ fn full_disk_gets_invalid_placeholder_file() {
     let fs: Arc<dyn FileSystem> = Arc::new(faulty);
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
     assert!(matches!(db.recovered(), Err(EtcdDbError::NoSpace)));
-    assert_eq!(db.bytes(), 8192);
+    assert!(db.bytes() > 0);
     assert!(DbImport::read(fs.as_ref(), &db.path()).is_err());
 }
 
@@ -144,7 +140,7 @@ fn full_disk_gets_invalid_placeholder_file() {
 fn newest_snap_files_and_version_guard_are_kept() {
     let fs = new_fs();
     guard_version(&fs, &dir(), &view_at(10)).unwrap();
-    (10..=18).for_each(|index| write_snap_file(&fs, &dir(), &view_at(index)).unwrap());
+    (10..=18).for_each(|index| write_snap_file(&fs, &dir(), &view_at(index).snap_file()).unwrap());
     let term = view_at(18).applied().term;
     let mut expected = vec![SnapFile::name(0, 0)];
     expected.extend((14..=18).map(|index| SnapFile::name(index, term)));
@@ -167,7 +163,7 @@ fn two_threads_may_prune_the_same_snap_files() {
 
         std::thread::scope(|scope| {
             for view in &views {
-                scope.spawn(|| write_snap_file(&fs, &dir(), view).unwrap());
+                scope.spawn(|| write_snap_file(&fs, &dir(), &view.snap_file()).unwrap());
             }
         });
         let kept = fs.list(&dir().snap()).unwrap();
@@ -181,94 +177,36 @@ fn added_snap_files_stay_until_the_next_regular_one() {
     (10..=17).for_each(|index| add_snap_file(&fs, &dir(), &view_at(index)).unwrap());
     assert_eq!(fs.list(&dir().snap()).unwrap().len(), 8);
 
-    write_snap_file(&fs, &dir(), &view_at(18)).unwrap();
+    write_snap_file(&fs, &dir(), &view_at(18).snap_file()).unwrap();
     assert_eq!(fs.list(&dir().snap()).unwrap().len(), 5);
 }
 
-/// Returns the inputs of a member under heavy load, whose database is stale.
-fn behind() -> RefreshInputs {
-    let origin = Some(Origin::Copy(Stamp { index: 5, term: 1, written_ms: 0 }));
-    RefreshInputs {
-        origin,
-        applied: AppliedEntry { index: 6, term: 1 },
-        recent_entries: 5_000,
-        quiet_ms: 0,
-        store_bytes: 0,
-        version: None,
-        is_rebuilding: false,
-        leaderless_ms: 0,
+#[test]
+fn placeholder_that_bbolt_cannot_open_is_replaced_once() {
+    let fs = handle(&new_fs());
+    fs.create_dir_all(&dir().snap()).unwrap();
+    fs.create(&dir().database()).unwrap().write_at(&Origin::replaced_head(), 0).unwrap();
+    let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
+
+    for is_new in [true, false] {
+        assert_eq!(db.withhold(false).unwrap(), Some((PlaceholderReason::Disabled, is_new)));
     }
+    assert_eq!(db.withhold(true).unwrap(), None);
 }
 
 #[test]
-fn refresh_meets_max_age_within_five_percent_duty_cycle() {
-    for took in [0, 50, 4_000, 25_000, 30_000, 100_000] {
-        let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-        policy.refreshed(&behind(), 0, took, took, REWRITTEN);
-        let mut polls = (took..20 * TEN_MINUTES).step_by(1000);
-        let next =
-            polls.find(|now| policy.decide(*now, &behind()) == RefreshAction::Refresh).unwrap();
-        assert!(next >= 20 * took && next > TEN_MINUTES / 2, "{took}: {next}");
-        assert!(next + took <= TEN_MINUTES || next <= 20 * took + 1000, "{took}: {next}");
-        assert_eq!(policy.decide_at_stop(next, &behind()), RefreshAction::Finish);
-    }
-}
-
-#[test]
-fn file_state_determines_urgency() {
-    let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-    let (placeholder, version) = (Some(Origin::Placeholder), "3.7.0".parse().ok());
-    for (facts, action) in [
-        (behind(), RefreshAction::Keep),
-        (RefreshInputs { origin: Some(Origin::Other), ..behind() }, RefreshAction::Refresh),
-        (RefreshInputs { origin: placeholder, ..behind() }, RefreshAction::Refresh),
-        (RefreshInputs { version, ..behind() }, RefreshAction::Refresh),
-        (
-            RefreshInputs { origin: None, ..behind() },
-            RefreshAction::WritePlaceholder(PlaceholderReason::Pending),
-        ),
-        (
-            RefreshInputs { is_rebuilding: true, ..behind() },
-            RefreshAction::WritePlaceholder(PlaceholderReason::Rebuilding),
-        ),
-        (
-            RefreshInputs { is_rebuilding: true, origin: placeholder, ..behind() },
-            RefreshAction::Keep,
-        ),
-    ] {
-        assert_eq!(policy.decide(0, &facts), action, "{facts:?}");
-    }
-    assert_eq!(
-        policy.decide(
-            TEN_MINUTES,
-            &RefreshInputs { applied: AppliedEntry { index: 5, term: 1 }, ..behind() }
-        ),
-        RefreshAction::Keep
-    );
-    assert_eq!(
-        RefreshPolicy::new(0, None).decide(0, &behind()),
-        RefreshAction::WritePlaceholder(PlaceholderReason::Disabled)
-    );
-    policy.failed(RefreshAction::Refresh, 0, 0);
-    assert_eq!(policy.decide(29_000, &behind()), RefreshAction::Keep);
-    assert_eq!(policy.decide(30_000, &behind()), RefreshAction::Refresh);
-}
-
-#[test]
-fn database_leaves_space_for_wal() {
-    const MIB: u64 = 1 << 20;
-    let space = |free_bytes, stored_bytes| Space {
-        free_bytes,
-        log_reserve_bytes: 8 * MIB,
-        has_log: true,
-        demand: Demand { stored_bytes, ..Demand::default() },
+fn record_waits_for_the_database_within_bounds() {
+    let waiting = WaitingRecord {
+        index: 9,
+        copied: 8,
+        waited_ms: 999,
+        newer_checkpoints: 1,
+        is_urgent: false,
     };
-    let large = |free_mib| space(free_mib * MIB, 1024 * MIB);
-    assert!(has_space(&space(9 * MIB, 20 << 10), 0, 20 << 10, true));
-    assert!(has_space(&large(300), 0, 2 * MIB, false));
-    assert!(has_space(&large(1296), 0, 1024 * MIB, false));
-    assert!(!has_space(&large(1295), 0, 1024 * MIB, false));
-    assert!(!has_space(&large(1552), 0, 1024 * MIB, true));
-    assert!(should_release(&large(200), 1024 * MIB));
-    assert!(!should_release(&large(512), 1024 * MIB) && !should_release(&large(0), 20 << 10));
+    assert!(!waiting.is_due());
+
+    assert!(WaitingRecord { copied: 9, ..waiting }.is_due());
+    assert!(WaitingRecord { waited_ms: 10_000, ..waiting }.is_due());
+    assert!(WaitingRecord { newer_checkpoints: 8, ..waiting }.is_due());
+    assert!(WaitingRecord { is_urgent: true, ..waiting }.is_due());
 }

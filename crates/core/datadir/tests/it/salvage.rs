@@ -242,7 +242,7 @@ fn missing_checkpoint_is_replaced_by_segments_and_database() {
     assert_eq!(store.lease(7).unwrap().key_count(), 1);
 
     let view = store_at(&member.entries, member.index as u64).view();
-    write_snap_file(member.fs.as_ref(), &dir(), &view).unwrap();
+    write_snap_file(member.fs.as_ref(), &dir(), &view.snap_file()).unwrap();
     let database = dir().snap().join("db");
     for (index, is_exact) in [(5, false), (member.index as u64, true)] {
         write_database(member.fs.as_ref(), &database, &store_at(&member.entries, index));
@@ -262,7 +262,7 @@ fn v2_keys_come_from_snap_file_when_checkpoint_is_lost() {
     let v2 = Some(quoin_api::etcdserverpb::Request { method, path, val, ..Default::default() });
     let entry = Bytes::from(InternalRaftRequest { v2, ..Default::default() }.encode_to_vec());
     store.apply(member.index as u64, TERM.0, EntryData::Normal(&entry)).unwrap();
-    write_snap_file(member.fs.as_ref(), &dir(), &store.view()).unwrap();
+    write_snap_file(member.fs.as_ref(), &dir(), &store.view().snap_file()).unwrap();
     for has_log in [true, false] {
         if !has_log {
             member.fs.rename(&dir().wal(), Path::new("/elsewhere")).unwrap();

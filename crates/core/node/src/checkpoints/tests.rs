@@ -119,7 +119,11 @@ fn repair_delays_stop_until_a_later_checkpoint_succeeds() {
     assert!(member.starts() && member.checkpoints.is_repairing());
     assert!(!member.checkpoints.prepare_stop());
     member.checkpoints.finished(member.now, Some(100));
-    assert!(!member.starts() && member.checkpoints.prepare_stop());
+    assert!(!member.starts() && !member.checkpoints.prepare_stop(), "the WAL lacks its record");
+
+    let index = Index(member.store.applied().index);
+    member.checkpoints.announce(SnapshotMeta { index, ..SnapshotMeta::default() });
+    assert!(member.checkpoints.take_for_log().is_some() && member.checkpoints.prepare_stop());
 }
 
 #[test]

@@ -37,13 +37,17 @@ impl Checkpoint {
 
     /// Returns the membership and v2 store of this state as an etcd `.snap` file.
     pub fn snap_file(&self) -> SnapFile {
-        let AppliedEntry { index, term } = self.view().applied();
-        let v2_store = Bytes::from(self.view().v2().to_json());
-        SnapFile { index, term, conf: self.conf().clone(), v2_store }
+        SnapFile { conf: self.conf().clone(), ..self.view().snap_file() }
     }
 }
 
 impl View {
+    /// Returns the membership and the v2 store as an etcd `.snap` file.
+    pub fn snap_file(&self) -> SnapFile {
+        let AppliedEntry { index, term } = self.applied();
+        SnapFile { index, term, conf: self.conf(), v2_store: self.v2().to_json().into() }
+    }
+
     /// Returns the voters and learners, derived from the membership.
     pub fn conf(&self) -> StoredConfState {
         self.membership().conf()
@@ -73,8 +77,8 @@ impl DbExport {
         let mut planner = Planner::new(&BUCKETS)?;
         // Two passes are needed: the meta page at the start of the file holds the root page and the
         // page count, and the receiver needs the file size in advance.
-        rows.clone().visit::<ExportError>(|bucket, key, value| {
-            Ok(planner.pair(bucket.as_bytes(), key.len(), value.bytes())?)
+        rows.clone().visit(|bucket, key_len, value_len| {
+            Ok(planner.pair(bucket.as_bytes(), key_len, value_len)?)
         })?;
         let layout = planner.finish();
 

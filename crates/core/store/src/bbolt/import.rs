@@ -11,7 +11,7 @@ use quoin_vfs::FileSystem;
 
 use super::keys::{KeyImporter, read_row_key};
 use super::replay::ClusterReplay;
-use super::v2_row::{self, V2_STORE};
+use super::v2_row::{self, V2_NODES, V2_STORE};
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
     CONF_STATE, CONSISTENT_INDEX, DEFERRED_LEARNERS, DOWNGRADE, FINISHED_COMPACT, KEY, LEASE,
@@ -111,8 +111,7 @@ impl DbImport {
             conf = None;
         }
 
-        let v2_store = source.value(META, V2_STORE)?;
-        let v2_store = v2_store.and_then(|row| v2_row::current_content(&row, index, kv.revision));
+        let v2_store = source.v2_store(index, kv.revision)?;
         Ok(Self {
             kv,
             leases,
@@ -416,6 +415,19 @@ impl<'a> RowReader<'a> {
         let newest = FIRST_REVISION.max(keys.last().main);
         let (index, history) = keys.finish(meta.compacted, leases);
         Ok(Kv::restored(index, history, newest.max(meta.compacted), meta.compacted))
+    }
+
+    /// Returns the payload of the v2 store's rows, unless they predate `index` and `revision`.
+    fn v2_store(self, index: u64, revision: i64) -> Result<Option<Bytes>, ImportError> {
+        let row = self.value(META, V2_STORE)?;
+        let content = row.and_then(|row| v2_row::current_content(&row, index, revision));
+        let Some([v2_row::CONTINUED, start @ ..]) = content.as_deref() else { return Ok(content) };
+
+        let mut message = start.to_vec();
+        for pair in self.rows(V2_NODES)? {
+            message.extend_from_slice(&pair?.value);
+        }
+        Ok(Some(message.into()))
     }
 
     fn alarms(self) -> Result<Alarms, ImportError> {

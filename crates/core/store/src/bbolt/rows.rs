@@ -5,7 +5,6 @@ use prost::Message as _;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::AlarmType;
 use quoin_api::leasepb;
-use quoin_bbolt::UpdateValue;
 use quoin_vfs::Threshold;
 
 use super::export_error::ExportError;
@@ -41,6 +40,8 @@ pub(super) struct DbRows {
     view: View,
     conf: StoredConfState,
     next: RowPosition,
+    /// The last compaction whose records are gone from the file.
+    pub(super) finished: i64,
     /// An extra row to add to the `meta` bucket.
     pub(super) extra_meta: Option<(&'static [u8], Bytes)>,
 }
@@ -58,7 +59,14 @@ enum RowPosition {
 
 impl DbRows {
     pub(super) fn new(view: View, conf: &StoredConfState) -> Self {
-        Self { view, conf: conf.clone(), next: RowPosition::BeforeRecords, extra_meta: None }
+        let finished = view.compact_revision();
+        let next = RowPosition::BeforeRecords;
+        Self { view, conf: conf.clone(), next, finished, extra_meta: None }
+    }
+
+    /// Returns the rows that are neither records, leases, roles nor users, in file order.
+    pub(super) fn small_rows(&self) -> Vec<DbRow> {
+        [self.before_roles(), self.cluster(), self.after_leases()].concat()
     }
 
     /// Returns the next batch of rows, which is empty at the end.
@@ -76,7 +84,10 @@ impl DbRows {
         Ok(match self.next {
             RowPosition::BeforeRecords => {
                 self.next = RowPosition::Records(Revision::first_of(0));
-                self.before_records()
+                let mut rows = self.before_roles();
+                rows.extend(role_rows(&self.view).chain(user_rows(&self.view)));
+                rows.extend(self.cluster());
+                rows
             }
             RowPosition::Records(from) => self.records(from)?,
             RowPosition::Leases(from) => self.leases(from),
@@ -88,19 +99,19 @@ impl DbRows {
         })
     }
 
-    /// Calls `visit` with the bucket, key and value of each remaining row. Reads no records, but
-    /// passes their lengths.
-    pub(super) fn visit<E: From<ExportError>>(
+    /// Calls `visit` with the bucket, and the lengths of the key and the value, of each remaining
+    /// row. Reads no records.
+    pub(super) fn visit(
         mut self,
-        mut visit: impl FnMut(&'static str, &[u8], UpdateValue) -> Result<(), E>,
-    ) -> Result<(), E> {
+        mut visit: impl FnMut(&'static str, usize, usize) -> Result<(), ExportError>,
+    ) -> Result<(), ExportError> {
         loop {
             if let RowPosition::Records(_) = self.next {
                 let kept = KeptRevisions::of(&self.view);
-                for (change, bytes) in self.view.history.lengths() {
+                for (change, bytes) in self.view.history.lengths(Revision::default()) {
                     if kept.contains(change.revision) {
                         let key = change.revision.row_key(change.tombstone);
-                        visit(KEY, key.as_bytes(), UpdateValue::Immutable(bytes))?;
+                        visit(KEY, key.as_bytes().len(), bytes)?;
                     }
                 }
                 self.next = RowPosition::Leases(0);
@@ -109,9 +120,8 @@ impl DbRows {
             if let RowPosition::End = self.next {
                 return Ok(());
             }
-            let batch = self.next_rows().map_err(ExportError::from)?;
-            for row in batch {
-                visit(row.bucket, &row.key, UpdateValue::Bytes(row.value))?;
+            for row in self.next_rows()? {
+                visit(row.bucket, row.key.len(), row.value.len())?;
             }
         }
     }
@@ -125,9 +135,8 @@ impl DbRows {
         named.map(|version| version.to_string()).unwrap_or_default()
     }
 
-    /// Returns the rows of the buckets that sort before `key`: alarms, auth and cluster settings.
-    fn before_records(&self) -> Vec<DbRow> {
-        let membership = self.view.membership();
+    /// Returns the rows of the buckets `alarm` and `auth`.
+    fn before_roles(&self) -> Vec<DbRow> {
         let alarms = self.view.alarms(AlarmType::None).into_iter();
         let mut rows: Vec<DbRow> =
             alarms.map(|alarm| row(ALARM, alarm.encode_to_vec(), "")).collect();
@@ -140,9 +149,12 @@ impl DbRows {
             rows.push(row(AUTH, AUTH_ENABLED, [1]));
         }
         rows.push(row(AUTH, AUTH_REVISION, auth.revision().to_be_bytes()));
-        rows.extend(auth.roles().map(|role| row(AUTH_ROLES, &role.name, role.encode_to_vec())));
-        rows.extend(auth.users().map(|user| row(AUTH_USERS, &user.name, user.encode_to_vec())));
+        rows
+    }
 
+    fn cluster(&self) -> Vec<DbRow> {
+        let membership = self.view.membership();
+        let mut rows = Vec::new();
         if let Some(version) = membership.version() {
             rows.push(row(CLUSTER, CLUSTER_VERSION, version.to_string()));
         }
@@ -178,14 +190,12 @@ impl DbRows {
     /// Returns a batch of the `lease` bucket from ID `from`, and advances the cursor past it.
     fn leases(&mut self, from: u64) -> Vec<DbRow> {
         let mut rows = Vec::new();
-        for Lease { id, ttl_s, remaining_ttl_s, .. } in leases(&self.view, from) {
+        for lease in leases(&self.view, from) {
             if BATCH_ROWS.is_reached(rows.len()) {
-                self.next = RowPosition::Leases(id as u64);
+                self.next = RowPosition::Leases(lease.id as u64);
                 return rows;
             }
-            // A negative remaining TTL encodes a Raft term, and a restore resets terms, so omit it.
-            let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
-            rows.push(row(LEASE, id.to_be_bytes(), lease.encode_to_vec()));
+            rows.push(lease_row(&lease));
         }
 
         self.next = RowPosition::AfterLeases;
@@ -229,13 +239,12 @@ impl DbRows {
             }
         }
 
-        let compacted = self.view.compact_revision();
-        if compacted >= 0 {
-            let revision = Revision::first_of(compacted).row_key(false);
-            let bytes = Bytes::copy_from_slice(revision.as_bytes());
-            // Write equal values: if they differ, etcd resumes the compaction at startup.
-            rows.push(row(META, FINISHED_COMPACT, bytes.clone()));
-            rows.push(row(META, SCHEDULED_COMPACT, bytes));
+        // If the two differ, etcd resumes the compaction at startup.
+        let scheduled = self.view.compact_revision();
+        for (key, main) in [(FINISHED_COMPACT, self.finished), (SCHEDULED_COMPACT, scheduled)] {
+            if main >= 0 {
+                rows.push(row(META, key, Revision::first_of(main).row_key(false).as_bytes()));
+            }
         }
 
         let version = self.storage_version();
@@ -244,6 +253,24 @@ impl DbRows {
         }
         rows
     }
+}
+
+pub(super) fn role_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
+    view.auth().roles().map(|role| row(AUTH_ROLES, &role.name, role.encode_to_vec()))
+}
+
+pub(super) fn user_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
+    view.auth().users().map(|user| row(AUTH_USERS, &user.name, user.encode_to_vec()))
+}
+
+pub(super) fn lease_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
+    leases(view, 0).map(|lease| lease_row(&lease))
+}
+
+fn lease_row(&Lease { id, ttl_s, remaining_ttl_s, .. }: &Lease) -> DbRow {
+    // A negative remaining TTL encodes a Raft term, and a restore resets terms, so omit it.
+    let lease = leasepb::Lease { id, ttl: ttl_s, remaining_ttl: remaining_ttl_s.max(0) };
+    row(LEASE, id.to_be_bytes(), lease.encode_to_vec())
 }
 
 /// Returns the records from revision `from` that survive compaction, in revision order.

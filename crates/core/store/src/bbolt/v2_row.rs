@@ -5,6 +5,9 @@
 //! | 8 + 8 | index and revision of the file, big-endian |
 //! | n | the protobuf message `Nodes`; in version 1, etcd's JSON, which starts with `{` |
 //!
+//! In version 3, a zero byte precedes the message, and the message continues in the values of the
+//! bucket `quoinV2Nodes`. `member/snap/db` has that form, so that a change rewrites only one page.
+//!
 //! The JSON form is read but never written: it replaces bytes that are not UTF-8, and it includes
 //! recent events with their values, which the quota does not count.
 //!
@@ -16,12 +19,17 @@ use prost::Message;
 
 use super::export::DbExport;
 use super::export_error::ExportError;
-use super::rows::DbRows;
+use super::rows::{DbRow, DbRows};
 use crate::membership::StoredConfState;
 use crate::v2::{V2Event, V2Row, V2Store};
 use crate::view::View;
 
 pub(super) const V2_STORE: &[u8] = b"quoinV2Store";
+pub(super) const V2_NODES: &str = "quoinV2Nodes";
+/// The first byte of version 3. No protobuf message starts with it.
+pub(super) const CONTINUED: u8 = 0;
+/// A path can be longer than a key. Nodes share a row if this much of their paths is equal.
+const NODE_KEY_BYTES: usize = 512;
 
 /// The v2 store without its events and statistics.
 #[derive(Message)]
@@ -61,21 +69,56 @@ impl DbExport {
 impl DbRows {
     /// Like `new`, but if the v2 store has been used, embeds it in a `meta` row that etcd ignores.
     pub(super) fn with_v2(view: View, conf: &StoredConfState) -> Self {
-        if !view.v2().is_used() {
-            return Self::new(view, conf);
+        let mut rows = Self::new(view.clone(), conf);
+        if view.v2().is_used() {
+            let nodes = view.v2().rows(None).map(StoredNode::from).collect();
+            rows.extra_meta = Some(meta_row(&view, &[], nodes));
         }
-
-        let stored = |V2Row { path, created_index, modified_index, expiration_ns, value }| {
-            StoredNode { path, created_index, modified_index, expiration_ns, value }
-        };
-        let nodes = view.v2().rows(None).map(stored).collect();
-        let mut row = row_header(view.applied().index, view.revision());
-        row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
-
-        let mut rows = Self::new(view, conf);
-        rows.extra_meta = Some((V2_STORE, row.into()));
         rows
     }
+
+    /// Returns the rows of a file that also has the [`node_rows`], and whose last finished
+    /// compaction is `finished`.
+    pub(super) fn for_update(view: &View, finished: i64) -> Self {
+        let mut rows = Self::new(view.clone(), &view.conf());
+        rows.finished = finished;
+        rows.extra_meta = view.v2().is_used().then(|| meta_row(view, &[CONTINUED], Vec::new()));
+        rows
+    }
+}
+
+impl From<V2Row> for StoredNode {
+    fn from(V2Row { path, created_index, modified_index, expiration_ns, value }: V2Row) -> Self {
+        Self { path, created_index, modified_index, expiration_ns, value }
+    }
+}
+
+fn meta_row(view: &View, version: &[u8], nodes: Vec<StoredNode>) -> (&'static [u8], Bytes) {
+    let mut row = row_header(view.applied().index, view.revision());
+    row.extend(version);
+    row.extend(Nodes { index: view.v2().index(), nodes }.encode_to_vec());
+    (V2_STORE, row.into())
+}
+
+/// Returns the rows of the bucket `quoinV2Nodes`, of which an unused v2 store has none.
+pub(super) fn node_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
+    let is_used = view.v2().is_used();
+    let keyed = view.v2().keyed_rows(None).take_while(move |_| is_used).map(|(key, row)| {
+        // The root's key is empty, which bbolt does not allow.
+        let key = [b"/", &key[..key.len().min(NODE_KEY_BYTES)]].concat();
+        (key, StoredNode::from(row))
+    });
+
+    let mut keyed = keyed.peekable();
+    std::iter::from_fn(move || {
+        let (key, first) = keyed.next()?;
+        let mut nodes = vec![first];
+        while let Some((_, node)) = keyed.next_if(|(next, _)| *next == key) {
+            nodes.push(node);
+        }
+        let value = Nodes { index: 0, nodes }.encode_to_vec().into();
+        Some(DbRow { bucket: V2_NODES, key: key.into(), value })
+    })
 }
 
 /// Returns the payload of the v2 store row, or `None` if the database has changed since the row was

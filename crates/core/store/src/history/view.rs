@@ -49,10 +49,14 @@ impl HistoryView {
         self.chunks.iter().enumerate().map(move |(at, chunk)| (chunk, len(at, chunk)))
     }
 
-    /// Returns each record's change and size in bytes, in revision order and without any I/O.
-    pub(crate) fn lengths(&self) -> impl Iterator<Item = (KeyChange, usize)> + '_ {
-        self.chunks().flat_map(|(chunk, len)| {
-            (0..len).map(|slot| {
+    /// Returns the change and the size in bytes of each record from revision `first` on, without
+    /// any I/O.
+    pub(crate) fn lengths(&self, first: Revision) -> impl Iterator<Item = (KeyChange, usize)> + '_ {
+        let (first_chunk, first_slot) = self.seek(first);
+        (first_chunk..self.chunks.len()).flat_map(move |at| {
+            let chunk = &self.chunks[at];
+            let start = if at == first_chunk { first_slot } else { 0 };
+            (start..self.filled_len(at)).map(|slot| {
                 let revision = chunk.revision(slot);
                 let tombstone = chunk.is_tombstone(slot);
                 (KeyChange { revision, tombstone }, chunk.length(slot))

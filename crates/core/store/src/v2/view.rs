@@ -131,11 +131,20 @@ impl V2View {
     /// Returns the nodes in key order, each directory before its children, starting at or after
     /// path `from`.
     pub fn rows(&self, from: Option<&[u8]>) -> impl Iterator<Item = V2Row> + '_ {
+        self.keyed_rows(from).map(|(_, row)| row)
+    }
+
+    /// Like [`Self::rows`], with the key that each node is sorted by.
+    pub(crate) fn keyed_rows(
+        &self,
+        from: Option<&[u8]>,
+    ) -> impl Iterator<Item = (Vec<u8>, V2Row)> + use<'_> {
         let from = from.map_or_else(Vec::new, |path| path::encode(&path::clean(path)));
         self.nodes.range(&from, None).map(|slot| {
             let V2TreeNode { created_index, modified_index, expiration_ns, value } = slot.value();
-            let path = path::decode(&slot.key());
-            V2Row { path, created_index, modified_index, expiration_ns, value }
+            let key = slot.key();
+            let path = path::decode(&key);
+            (key, V2Row { path, created_index, modified_index, expiration_ns, value })
         })
     }
 

@@ -34,7 +34,7 @@ pub struct HashKv {
 /// The not yet computed KV hash of a compaction. Holds the pre-compaction view, which still has the
 /// changes between the previous compaction and this one. Members can compare these hashes because
 /// they all compute them for the same revisions.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CompactionHash {
     /// The view from just before the compaction.
     view: View,
@@ -45,6 +45,11 @@ pub struct CompactionHash {
 impl CompactionHash {
     pub(crate) fn new(view: View, revision: i64) -> Self {
         Self { view, revision }
+    }
+
+    /// Returns the view from just before the compaction.
+    pub fn view(&self) -> &View {
+        &self.view
     }
 
     /// Returns the compaction's main revision.

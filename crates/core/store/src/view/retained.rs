@@ -26,20 +26,21 @@ impl<'a> KeptRevisions<'a> {
     /// Returns whether the change at `revision` survived compaction. The first query at or below
     /// the compacted revision scans the whole index.
     pub(crate) fn contains(&self, revision: Revision) -> bool {
-        let compacted = self.view.compacted;
-        let survivors = || {
-            let keys = self.view.index.iter();
-            let mut survivors: Vec<_> = keys.filter_map(|key| key.survivor(compacted)).collect();
-            survivors.sort_unstable();
-            survivors
-        };
-
-        revision.main > compacted
+        let survivors = || self.view.survivors();
+        revision.main > self.view.compacted
             || self.survivors.get_or_init(survivors).binary_search(&revision).is_ok()
     }
 }
 
 impl View {
+    /// Returns the surviving revisions up to the compacted revision, sorted. It scans the index.
+    pub(crate) fn survivors(&self) -> Vec<Revision> {
+        let keys = self.index.iter();
+        let mut survivors: Vec<_> = keys.filter_map(|key| key.survivor(self.compacted)).collect();
+        survivors.sort_unstable();
+        survivors
+    }
+
     /// Iterates over the records from revision `from` on, possibly including compacted ones. Skips
     /// unreadable compacted records, and stops with an error at any other unreadable record.
     pub(crate) fn records_from(

@@ -225,9 +225,11 @@ impl Environment for OperatorEnvironment<'_> {
                 let members = checkpoint.view().membership().members();
                 rebuild::save_member_list(&disk, &data_dir(), metadata, members)
                     .map_err(unexpected)?;
-                write_snap_file(&disk, &data_dir(), checkpoint.view()).map_err(unexpected)?;
+                write_snap_file(&disk, &data_dir(), &checkpoint.view().snap_file())
+                    .map_err(unexpected)?;
                 self.run.refresh_database(self.id, checkpoint.view());
-                SimInput::Checkpointed(Some(Box::new((meta, written))))
+                self.process().inbox.push_back(SimInput::Checkpointed(Some(Box::new(written))));
+                SimInput::RecordCheckpoint(Box::new(meta))
             }
             NodeEvent::SendSnapshot(snapshot) => {
                 let (message, checkpoint) = snapshot.encode();

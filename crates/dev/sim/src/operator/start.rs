@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError, PlaceholderReason};
+use quoin_datadir::etcd_db::{EtcdDb, EtcdDbError};
 use quoin_datadir::{Bootstrap, Marker, OtherMembers, RecoverError};
 use quoin_node::life::{Life, SurveyFacts};
 use quoin_node::recover::recover_with;
@@ -53,9 +53,8 @@ impl OperatorRun {
         let (is_due, now_ms) = (self.rng.chance(300), self.now / MS);
         let machine = self.machine(id);
         let Some(process) = machine.process.as_mut().filter(|_| is_due) else { return };
-        if machine.is_rebuilding {
-            process.database.write_placeholder(PlaceholderReason::Rebuilding).expect(DISK_WORKS);
-        } else if let Err(error) = process.database.refresh(view, now_ms, &mut |_| Ok(())) {
+        let is_withheld = process.database.withhold(true).expect(DISK_WORKS).is_some();
+        if !is_withheld && let Err(error) = process.database.update(view, now_ms, &|| true) {
             // A member with corrupt values cannot export its state, and keeps the old copy.
             let is_expected = machine.is_corrupt || matches!(error, EtcdDbError::Canceled);
             assert!(is_expected, "member {id} cannot refresh its database: {error}");
@@ -244,7 +243,7 @@ impl RecoveredProcess {
 
     /// Replaces `member/snap/db` with a placeholder, as the server does when the copy is disabled.
     pub(super) fn mark_database(&mut self) {
-        self.process.database.write_placeholder(PlaceholderReason::Disabled).expect(DISK_WORKS);
+        self.process.database.withhold(false).expect(DISK_WORKS);
     }
 
     /// Checks that the state, and the log up to `commit`, match `history`.

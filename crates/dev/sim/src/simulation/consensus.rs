@@ -132,6 +132,7 @@ impl Simulation {
         self.watches.tick(Incarnation { member, number: self.members[member].incarnation });
         self.delete_kept_files(member);
         self.measure_space(member)?;
+        self.follow_log(member)?;
         self.process(member).ticks += 1;
         Ok(())
     }
@@ -264,7 +265,10 @@ impl Simulation {
             NodeEvent::Auth(_) => {
                 Err("unexpected auth change: the workload has no auth requests".to_owned().into())
             }
-            NodeEvent::Compacted(hash) => self.states.compacted(self.members[member].id, &hash),
+            NodeEvent::Compacted(hash) => {
+                self.keep_compaction(member, &hash);
+                self.states.compacted(self.members[member].id, &hash)
+            }
             NodeEvent::StateHashed(point) => {
                 self.coverage.hit(Mark::StateHashed);
                 self.states.hashed_at(self.members[member].id, point)

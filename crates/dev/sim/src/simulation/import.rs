@@ -59,7 +59,7 @@ impl Simulation {
         files.write(dir.database(), database_of(&view).map_err(|violation| violation.message)?);
 
         let disk = files.mount();
-        write_snap_file(&disk, &dir, &view)?;
+        write_snap_file(&disk, &dir, &view.snap_file())?;
         let from = quoin_wal::snapshots(&disk, &dir.wal())?.pop();
         let options = self.wal_options(member);
         let (mut wal, replay) =

@@ -129,7 +129,7 @@ impl Simulation {
         let machine = &self.members[member];
         let space = machine.process.as_ref().map(|process| process.budget.store_space());
         let mut text = format!("\n  {space:?}\n ");
-        for dir in [data_dir().wal(), data_dir().store()] {
+        for dir in [data_dir().wal(), data_dir().store(), data_dir().snap()] {
             for name in machine.disk.list(&dir).unwrap_or_default() {
                 let file = machine.disk.open(&dir.join(&name), OpenMode::Read);
                 text += &format!(" {name}={}", file.and_then(|file| file.len()).unwrap_or(0));

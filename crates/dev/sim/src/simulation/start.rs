@@ -1,10 +1,12 @@
 //! Starts a member, and checks the state that it recovers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::error::Error;
 use std::sync::Arc;
 
 use quoin_datadir::RecoverError;
 use quoin_datadir::budget::Budget;
+use quoin_datadir::etcd_db::EtcdDbError;
 use quoin_datadir::plan::{RebuildObstacle, RebuildSite, plan_rebuild};
 use quoin_datadir::rebuild::SurvivingState;
 use quoin_node::recover::{Recovered, recover};
@@ -41,6 +43,7 @@ impl Simulation {
             return Ok(());
         }
         self.check_log_by_etcd_rules(member)?;
+        self.check_database(member)?;
         self.divide_writes(member);
 
         let crash = self.plan.faults.crash_in_write.is_some() && self.healing.is_none();
@@ -55,6 +58,10 @@ impl Simulation {
         } else if self.faults.chance(self.plan.faults.corrupt_disk) && self.may_corrupt(member) {
             self.corrupt_disk(member)?;
         }
+        let database = match self.lock_database(member) {
+            Ok(database) => database,
+            Err(error) => return self.start_failed(member, &error),
+        };
         let machine = &self.members[member];
         let disk: Arc<dyn FileSystem> = Arc::new(machine.files.clone());
         let (options, wal_options) = self.options(member);
@@ -77,8 +84,10 @@ impl Simulation {
         self.check_recovered_log(member, &recovered, bootstrap.members.len())?;
         self.try_misdirected_write(member, options, &wal_options)?;
         let view = recovered.node.store().view();
+        let applied = Index(view.applied().index);
         let process = SimProcess {
-            compared: Index(view.applied().index),
+            database: database.map(|file| self.open_database(file, &recovered.budget, applied)),
+            compared: applied,
             unrecorded: self.unrecorded_checkpoint(member, &view),
             node: recovered.node,
             wal: recovered.wal,
@@ -152,7 +161,7 @@ impl Simulation {
         }
     }
 
-    fn start_failed(&mut self, member: usize, error: &RecoverError) -> CheckResult {
+    fn start_failed(&mut self, member: usize, error: &dyn Error) -> CheckResult {
         let incarnation = self.members[member].incarnation;
         self.note(TraceEvent::FailedToStart { member, incarnation });
         if self.members[member].disk.stopped() {
@@ -161,7 +170,7 @@ impl Simulation {
             self.queue.push(self.now + SECOND, SimEvent::Start { member });
             return Ok(());
         }
-        self.disk_failed(member, error)
+        self.disk_failed(member, &error)
     }
 
     /// Returns whether the member is new or rebuilding, so that it needs space in order to start.
@@ -375,6 +384,7 @@ impl Simulation {
 }
 
 /// Returns whether a start failed because the disk is full.
-fn is_disk_full(error: &RecoverError) -> bool {
-    error.to_string().to_lowercase().contains("no space left on device")
+fn is_disk_full(error: &dyn Error) -> bool {
+    let text = error.to_string().to_lowercase();
+    text.contains("no space left on device") || text == EtcdDbError::NoSpace.to_string()
 }

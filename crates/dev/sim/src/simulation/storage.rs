@@ -87,6 +87,7 @@ impl Simulation {
             }
         }
         self.check_checkpoint_recorded(member, &batch)?;
+        self.check_records(member, &batch)?;
         Ok(batch)
     }
 
@@ -325,8 +326,9 @@ impl Simulation {
                 self.coverage.hit(Mark::CheckpointWritten);
                 store_files::count_formats(&self.members[member].disk, &mut self.coverage);
                 self.note(TraceEvent::CheckpointWritten { member, index: written.id.index });
-                let written = Some(Box::new((meta, written)));
+                let written = Some(Box::new(written));
                 self.schedule_in_process(member, after, SimInput::Checkpointed(written).into());
+                self.schedule_in_process(member, after + 1, ProcessEvent::RecordCheckpoint(meta));
                 Ok(())
             }
             Err(error) if failed || error.is_full() => {

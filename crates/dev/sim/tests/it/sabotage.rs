@@ -84,11 +84,13 @@ fn disk_space_bugs_are_found_by_their_symptoms() {
     let bugs = [
         (Sabotage::CollectionUnbudgeted, 1, "does not free its dead bytes"),
         (Sabotage::RebuildWithoutSpace, 43, "for a copy that does not fit"),
-        (Sabotage::ImportLeftoversKept, 12, "an import fails after an interruption"),
+        (Sabotage::ImportLeftoversKept, 3, "an import fails after an interruption"),
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),
         (Sabotage::LogBytesUncounted, 2, "are documented"),
         (Sabotage::OneDiskStopsWrites, 0, "although a quorum has space"),
-        (Sabotage::FullDiskUnreported, 0, "spends its reserve on entries"),
+        (Sabotage::FullDiskUnreported, 1, "spends its reserve on entries"),
+        (Sabotage::DatabaseAheadOfLog, 0, "is ahead of the log"),
+        (Sabotage::RecordAheadOfDatabase, 0, "a checkpoint that its database lacks"),
     ];
     check_symptoms(Sabotage::needs_finite_disk, &bugs);
 }

@@ -31,6 +31,8 @@ impl Exporter {
 
         let help = "Seconds for which member/snap/db has been stale; 0 if it is current.";
         page.gauge("quoin_snap_db_age_seconds", self.db.age(&sample.view).as_secs_f64(), help);
+        let help = "Whether member/snap/db is over a minute older than --snap-db-max-age.";
+        page.gauge("quoin_snap_db_is_late", f64::from(self.db.is_late(&sample.view)), help);
         let help = "Whether member/snap/db is a marker instead of a database.";
         page.gauge("quoin_snap_db_is_marker", f64::from(self.db.is_placeholder()), help);
 

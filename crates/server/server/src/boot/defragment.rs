@@ -14,7 +14,7 @@ use quoin_log as log;
 use quoin_raft::Index;
 use quoin_runtime::{Defragmented, Input, NodeHandle};
 
-use super::etcd_db::DbRewriter;
+use super::db_follower::DbRewriter;
 
 const ELECTION_PAUSE: Duration = Duration::from_millis(500);
 const NOT_REPLACED: &str = "etcdserver: failed to replace the files that hold compacted values; \

@@ -32,8 +32,8 @@ use quoin_runtime::{
 use quoin_vfs::FileSystem;
 use tokio::runtime::Handle;
 
+use super::db_follower::DbFollower;
 use super::error::BootError;
-use super::etcd_db::DbRefresher;
 use super::host::Storage;
 use super::rebuild;
 use crate::network::has_remote_peer_url;
@@ -54,7 +54,7 @@ pub(super) struct RunningMember {
     pub(super) threads: NodeThreads,
     pub(super) inputs: InputSender,
     pub(super) backup: Option<Shipper>,
-    pub(super) db: DbRefresher,
+    pub(super) db: DbFollower,
     /// The commit index recovered from the WAL.
     pub(super) recovered_commit: u64,
     pub(super) own_start: OwnStart,
@@ -115,7 +115,7 @@ impl RunningMember {
             member.set_from_etcd();
         }
         member.is_newcomer.store(own_start.last_entry.index.0 == 0, Ordering::Relaxed);
-        db.set_quota(config.quota_bytes());
+        db.set_limits(Arc::clone(&budget), config.quota_bytes());
         let view = node.store().view();
 
         let peers = new_peers(config, &member, &budget, runtime);
@@ -141,7 +141,7 @@ impl RunningMember {
         dialer.history().set_isolated(has_moved(config, &member));
 
         let max_age = config.snap_db_max_age.std();
-        let db = DbRefresher::start(db, Arc::clone(&budget), max_age, view, Arc::clone(&member))?;
+        let db = DbFollower::start(db, &budget, max_age, view, Arc::clone(&member))?;
 
         Ok(Self {
             config: Arc::clone(config),

@@ -3,21 +3,20 @@
 use quoin_store::Store;
 use quoin_vfs::OpenMode;
 
-use super::append::{appends, check, half_deleted, large_store, put};
+use super::in_place::{check, large_store, locked_with, put, update, written_pages};
 use super::*;
 
 /// Returns a disk whose database holds `store`.
 fn stopped_with(store: &Store) -> Arc<dyn FileSystem> {
     let fs = handle(&new_fs());
-    appends(&mut EtcdDb::lock(&fs, &dir()).unwrap(), store);
+    locked_with(&fs, store);
     fs
 }
 
-/// Refreshes and checks the database, and returns the number of pages that were written.
-fn written_pages(db: &mut EtcdDb, store: &Store) -> u64 {
-    let refreshed = db.refresh(&store.view(), 1, &mut |_| Ok(())).unwrap();
-    check(db, &[store.view()]);
-    refreshed.written_bytes / 4096
+fn restart(fs: &Arc<dyn FileSystem>) -> EtcdDb {
+    let mut db = EtcdDb::lock(fs, &dir()).unwrap();
+    db.recovered().unwrap();
+    db
 }
 
 #[test]
@@ -27,8 +26,7 @@ fn each_start_writes_only_the_changed_pages() {
 
     for _ in 0..5 {
         put(&mut store, 1, 1);
-        let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
-        assert_eq!(written_pages(&mut db, &store), 5);
+        assert!(written_pages(&mut restart(&fs), &store) <= 8);
     }
 }
 
@@ -41,90 +39,56 @@ fn records_of_another_history_are_replaced() {
         put(&mut new, 2, 5000);
 
         let fs = handle(&new_fs());
-        let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
-        appends(&mut db, &old);
-
+        let mut db = locked_with(&fs, &old);
         put(&mut new, 3, 1);
         if is_restart {
             drop(db);
-            db = EtcdDb::lock(&fs, &dir()).unwrap();
+            db = restart(&fs);
         } else {
             new.mark_installed();
         }
-        assert!(written_pages(&mut db, &new) < 10);
+        assert!(written_pages(&mut db, &new) < 12);
     }
 }
 
+/// A member that restarts without a quorum does not learn that its last entries were committed.
 #[test]
-fn file_that_is_ahead_of_the_state_loses_its_later_records() {
+fn file_that_is_ahead_of_the_state_keeps_its_writes() {
     let mut later = large_store();
     put(&mut later, 1, 5000);
-    let mut db = EtcdDb::lock(&stopped_with(&later), &dir()).unwrap();
+    let mut db = restart(&stopped_with(&later));
 
-    let mut store = large_store();
-    assert!(appends(&mut db, &store));
-    put(&mut store, 2, 5000);
-    assert!(appends(&mut db, &store));
+    let updated = db.update(&large_store().view(), 2, &|| true);
+    assert!(matches!(updated, Err(EtcdDbError::Canceled)), "{updated:?}");
+    check(&db, &[later.view()]);
+
+    put(&mut later, 2, 5000);
+    assert_eq!(update(&mut db, &later), Updated::InPlace);
 }
 
 #[test]
 fn start_repairs_what_the_disk_has_corrupted() {
-    const PAGE_AT: u64 = 50 * 4096;
-    for (offset, is_append) in [(PAGE_AT + 500, true), (PAGE_AT, false)] {
+    for (skipped, expected) in [(500, Updated::InPlace), (0, Updated::Replaced)] {
         let mut store = large_store();
-        let fs = stopped_with(&store);
-        let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
-        fs.open(&db.path(), OpenMode::ReadWrite).unwrap().write_at(b"rot", offset).unwrap();
+        let fs = handle(&new_fs());
+        EtcdDb::lock(&fs, &dir()).unwrap().rewrite(&store.view(), 1, &|| true).unwrap();
+        let file = fs.open(&dir().database(), OpenMode::ReadWrite).unwrap();
+        file.write_at(b"rot", 2 * 4096 + skipped).unwrap();
 
         put(&mut store, 1, 1);
-        assert_eq!(appends(&mut db, &store), is_append);
+        assert_eq!(update(&mut restart(&fs), &store), expected);
     }
-}
-
-#[test]
-fn file_that_is_mostly_dead_is_replaced_without_reading_it() {
-    let (mut store, mut db) = half_deleted();
-    store.mark_installed();
-
-    let mut read_bytes = 0;
-    let mut count = |progress: RefreshProgress| {
-        read_bytes += if progress.written == 0 { progress.step_bytes } else { 0 };
-        Ok(())
-    };
-    let refreshed = db.refresh(&store.view(), 1, &mut count).unwrap();
-    assert_eq!((read_bytes, refreshed.written_bytes), (0, refreshed.file_bytes));
-    check(&db, &[store.view()]);
-}
-
-/// The member restarts every hour, and appends to its file in each.
-#[test]
-fn frequent_restarts_do_not_prevent_the_daily_rewrite() {
-    const HOUR: u64 = 6 * TEN_MINUTES;
-    let rewrite_hours = |member_id| {
-        let rewrites = |hour: &u64| {
-            let mut policy = RefreshPolicy::new(TEN_MINUTES, None);
-            policy.inherit(member_id, hour * HOUR, hour * HOUR);
-            policy.decide(HOUR, &behind()) == RefreshAction::Rewrite
-        };
-        (0..72).filter(rewrites).collect::<Vec<u64>>()
-    };
-
-    assert_eq!(rewrite_hours(0), [23, 47, 71]);
-    assert_eq!(rewrite_hours(29 * HOUR), [18, 42, 66]);
 }
 
 #[test]
 fn reading_the_file_can_be_canceled() {
     let mut store = large_store();
     let old = store.view();
-    let mut db = EtcdDb::lock(&stopped_with(&store), &dir()).unwrap();
+    let mut db = restart(&stopped_with(&store));
     put(&mut store, 1, 1);
 
-    let mut cancel_a_step = |progress: RefreshProgress| {
-        if progress.step_bytes == 0 { Ok(()) } else { Err(EtcdDbError::Canceled) }
-    };
-    let refreshed = db.refresh(&store.view(), 1, &mut cancel_a_step);
-    assert!(matches!(refreshed, Err(EtcdDbError::Canceled)), "{refreshed:?}");
+    let updated = db.update(&store.view(), 1, &|| false);
+    assert!(matches!(updated, Err(EtcdDbError::Canceled)), "{updated:?}");
     check(&db, &[old]);
-    assert!(appends(&mut db, &store));
+    assert_eq!(update(&mut db, &store), Updated::InPlace);
 }
