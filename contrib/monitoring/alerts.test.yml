@@ -17,6 +17,7 @@ tests:
       - {series: 'quoin_member_withdrawn{job="etcd",member_id="1",reason="diverged"}', values: '_x31 1x30'}
       - {series: 'quoin_history_conflicts{job="etcd",instance="a"}', values: '0x30 1x30'}
       - {series: 'quoin_checkpoints_failing{job="etcd",instance="a"}', values: '0x29 1x31'}
+      - {series: 'quoin_snap_db_is_late{job="etcd",instance="a"}', values: '0x30 1x30'}
       - {series: 'quoin_requests_waiting{job="etcd",instance="a"}', values: '40x30 60x30'}
       - {series: 'quoin_requests_waiting_max{job="etcd",instance="a"}', values: '100x60'}
       - {series: 'quoin_client_connections{job="etcd",instance="a"}', values: '70x30 90x30'}
@@ -43,6 +44,7 @@ tests:
           - {labels: '{alertname="QuoinDiskFull"}', value: 1}
           - {labels: '{alertname="QuoinHistoryConflict"}', value: 1}
           - {labels: '{alertname="QuoinCheckpointsFailing"}', value: 1}
+          - {labels: '{alertname="QuoinDatabaseFileLate"}', value: 1}
           - {labels: '{alertname="QuoinRequestQueueFilling"}', value: 1}
           - {labels: '{alertname="QuoinConnectionsNearLimit"}', value: 1}
           - {labels: '{alertname="QuoinRefusingClients"}', value: 1}

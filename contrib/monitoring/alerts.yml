@@ -80,6 +80,12 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot write checkpoints, so its WAL grows until it is short of space.'
           description: 'Its log line `failed to save snapshot` has the cause. The member retries automatically.'
+      - alert: QuoinDatabaseFileLate
+        expr: quoin_snap_db_is_late == 1
+        labels: {severity: warning}
+        annotations:
+          summary: 'member/snap/db of {{ $labels.instance }} is over a minute old, so a copy of it lacks writes.'
+          description: 'Look for the log line `failed to update member/snap`. Without it, the disk is too slow for the writes.'
       - alert: QuoinRequestQueueFilling
         expr: quoin_requests_waiting / quoin_requests_waiting_max > 0.5 or quoin_requests_waiting_bytes / quoin_requests_waiting_max_bytes > 0.5
         for: 5m

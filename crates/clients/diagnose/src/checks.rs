@@ -26,7 +26,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 37] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 38] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -47,6 +47,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         space::unknown_alarms,
         disk::free_space,
         disk::checkpoints,
+        disk::database,
         kept::files,
         space::history,
         space::free,

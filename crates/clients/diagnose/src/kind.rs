@@ -77,6 +77,8 @@ kind_table! {
     DiskFull => Critical Detail [];
     /// A member cannot write checkpoints, so its WAL grows.
     CheckpointsFailing => Warning Detail [];
+    /// A member's `member/snap/db` lacks the writes of over a minute.
+    DatabaseLate => Warning Detail [];
     /// The cluster rejects writes because of the quota, a full disk or failing checkpoints (a
     /// NOSPACE alarm is active).
     NoSpace => Critical Health [];

@@ -149,6 +149,14 @@ pub enum RejectedStep {
 }
 
 impl ObservedMember {
+    /// Returns the age of its `member/snap/db`, if that should have caught up long ago.
+    #[must_use]
+    pub fn late_database_seconds(&self) -> Option<u64> {
+        let is_late = self.metrics.value("quoin_snap_db_is_late") > Some(0.0);
+        let age = self.metrics.value("quoin_snap_db_age_seconds").filter(|_| is_late)?;
+        Some(age as u64)
+    }
+
     /// Returns whether the member rejects v2 requests, because etcd has dropped some v2 keys.
     pub fn rejects_v2(&self) -> bool {
         self.has_stale_v2 || self.is_set("quoin_v2_store_is_stale")

@@ -436,6 +436,15 @@ fn kept_files_are_reported() {
 }
 
 #[test]
+fn late_database_file_is_reported() {
+    check_metrics("quoin_snap_db_age_seconds 500\nquoin_snap_db_is_late 0\n", &[]);
+    let page = "quoin_snap_db_age_seconds 75.5\nquoin_snap_db_is_late 1\n";
+    let late = |it: &mut Observed| it.members[1].metrics = metrics(page);
+    let text = check(late, &[FindingKind::DatabaseLate]).to_string();
+    assert!(text.contains("member/snap/db of m2 is 75 s old"), "{text}");
+}
+
+#[test]
 fn failing_checkpoints_are_reported() {
     let alone = check(|it| budget(it, AMPLE_BYTES, 0, true), &[FindingKind::CheckpointsFailing]);
     assert!(alone.to_string().contains("m2 cannot write checkpoints (warning)"), "{alone}");

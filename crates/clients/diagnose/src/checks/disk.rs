@@ -98,6 +98,22 @@ pub(super) fn checkpoints(observed: &Observed) -> Vec<Finding> {
     findings.collect()
 }
 
+/// Reports each member whose `member/snap/db` is late.
+pub(super) fn database(observed: &Observed) -> Vec<Finding> {
+    let findings = observed.members.iter().filter_map(|member| {
+        let seconds = member.late_database_seconds()?;
+        let what = format!("member/snap/db of {} is {seconds} s old", member.title());
+        let why = "a copy of that file lacks the writes since then".to_owned();
+        let finding = Finding::new(FindingKind::DatabaseLate, what, vec![why])
+            .fix("journalctl -u etcd | grep 'failed to update'", "on its host: shows any error")
+            .fix("", "without an error, its disk is too slow for the writes")
+            .fix("", "if its disk cannot hold the file, --snap-db-max-age=0 turns it off")
+            .ctl("snapshot save FILE", "takes a current backup meanwhile");
+        Some(if is_full(member) { finding.caused_by(FindingKind::DiskFull) } else { finding })
+    });
+    findings.collect()
+}
+
 /// Explains the NOSPACE alarm of `member`, if its disk budget keeps the alarm active.
 pub(super) fn alarm(member: &ObservedMember) -> Option<Finding> {
     if !has_pressure(member) {

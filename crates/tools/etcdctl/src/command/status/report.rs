@@ -65,6 +65,12 @@ pub(super) fn text(diagnosis: &Diagnosis, now_ms: u64) -> String {
         line("Stale v2:", &format!("{} rejects v2 requests", title(member)));
     }
 
+    for member in &observed.members {
+        if let Some(seconds) = member.late_database_seconds() {
+            line("Stale db:", &format!("member/snap/db of {} is {seconds} s old", title(member)));
+        }
+    }
+
     if let Some(version) = observed.held_version() {
         text += &hold_text(version);
     }
@@ -336,6 +342,7 @@ fn member_json(observed: &Observed, member: &ObservedMember, now_ms: u64) -> Str
         .number("revision", status.revision)
         .bool("has_backup", status.has_backup)
         .with_some("backup_age_seconds", backup_age_s.map(|age| age.to_string()))
+        .with_some("stale_db_seconds", member.late_database_seconds().map(|age| age.to_string()))
         .texts("peer_urls", &member.peer_urls)
         .texts("client_urls", &member.client_urls)
         .end()
