@@ -1,7 +1,8 @@
 //! Tests `member/snap/db` and the data directory locks, as seen by etcd, restore tools and
 //! installers.
 
-mod append;
+mod in_place;
+mod live_copies;
 mod rollback;
 
 use std::path::{Path, PathBuf};
@@ -9,8 +10,8 @@ use std::path::{Path, PathBuf};
 use quoin_tests::cluster::{Cluster, Member};
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::programs::{
-    reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl, subject_etcd,
-    subject_etcdutl,
+    etcd_3_5, etcd_3_6, reference_etcd, reference_etcdutl, reference_v2_etcd, reference_v2_etcdctl,
+    subject_etcd, subject_etcdutl,
 };
 use quoin_tests::server::{READY, START_TIMEOUT, Server};
 use quoin_tests::temp_dir::TempDir;
@@ -114,11 +115,11 @@ fn etcd_refuses_a_data_dir_locked_by_quoin() {
     }
 }
 
-/// After a kill, the database is stale. etcd can catch up by replaying the log, unless quoin has
-/// written a checkpoint since.
+/// After a kill, the database is stale. etcd catches up by replaying the log, which it does only if
+/// that records no later checkpoint.
 #[test]
-fn etcd_sees_every_write_or_refuses_to_start() {
-    for snapshot_count in ["10000", "5"] {
+fn etcd_sees_every_write_after_a_kill() {
+    for snapshot_count in ["10000", "8"] {
         let dir = TempDir::new("etcd-after");
         let member =
             Member::single_member(dir.path(), "m1").with(&[("snapshot-count", snapshot_count)]);
@@ -131,14 +132,8 @@ fn etcd_sees_every_write_or_refuses_to_start() {
         let log = first_segment(&member);
         refusal(spawn(&reference_v2_etcd(), &member, dir));
         assert!(first_segment(&member) == log, "etcd 3.4 changed the log");
-        let mut etcd = spawn(&reference_etcd(), &member, dir);
-        match etcd.wait_ready(START_TIMEOUT) {
-            Ok(()) => assert_eq!(key_count(&ctl), 20),
-            Err(error) => {
-                assert!(snapshot_count == "5" && etcd.try_exit().is_some(), "{error}");
-                assert!(first_segment(&member) == log, "etcd changed the log");
-            }
-        }
+        let mut etcd = start(&reference_etcd(), &member, dir);
+        assert_eq!(key_count(&ctl), 20);
         etcd.kill();
 
         let mut quoin = start(&subject_etcd(), &member, dir);
@@ -162,7 +157,7 @@ fn database_copy_includes_writes_since_the_takeover() {
     let mut etcd = start(&reference_etcd(), &member, dir.path());
     put_keys(&member.ctl(), "old", 3);
     etcd.stop();
-    let _quoin = start(&subject_etcd(), &member.with(&[("snap-db-max-age", "1s")]), dir.path());
+    let _quoin = start(&subject_etcd(), &member, dir.path());
     put_keys(&member.ctl(), "new", 3);
     wait_until_current(&member);
     let copy = dir.join("copy.db");
@@ -190,24 +185,32 @@ fn every_reader_rejects_the_placeholder() {
     assert!(member.metric("quoin_snap_db_is_marker") > 0.0);
     assert!(member.metric("quoin_snap_db_age_seconds") > 0.0);
     quoin.stop();
-    let before = (std::fs::read(database(&member)).ok(), first_segment(&member));
-    for etcd in [reference_etcd(), reference_v2_etcd()] {
-        assert!(refusal(spawn(&etcd, &member, dir.path())).contains("invalid database"));
+
+    // Gardener deletes the directory unless bbolt's own check passes.
+    let file = database(&member).display().to_string();
+    let status = Etcdctl::bare(&reference_etcdutl()).run(&["snapshot", "status", &file]);
+    status.assert_fails("cannot unmarshal value");
+    assert_ne!(Etcdctl::bare(&reference_v2_etcdctl()).run(&["snapshot", "status", &file]).code, 0);
+
+    let log = first_segment(&member);
+    for etcd in [reference_etcd(), etcd_3_6(), etcd_3_5(), reference_v2_etcd()] {
+        refusal(spawn(&etcd, &member, dir.path()));
     }
-    assert!(before == (std::fs::read(database(&member)).ok(), first_segment(&member)));
-    for (tool, expected) in restore_tools().iter().zip(["is a marker", "invalid database"]) {
+    assert!(log == first_segment(&member), "etcd changed the log");
+    for (tool, expected) in restore_tools().iter().zip(["is a marker", "quoin marker"]) {
         let restored = Member::single_member(dir.path(), &expected.replace(' ', "-"));
         restored.restore(tool, database(&member), NO_HASH).assert_fails(expected);
     }
-    let _quoin = start(&subject_etcd(), &member.with(&[("snap-db-max-age", "1s")]), dir.path());
+
+    let _quoin = start(&subject_etcd(), &member, dir.path());
     wait_until_current(&member);
     assert_eq!(key_count(&member.ctl()), 3);
     assert!(member.metric("quoin_snap_db_is_marker") <= 0.0);
 }
 
 /// HyperShift and k0s check for `member/snap/db` before each start; if it is missing, they remove
-/// the member and rejoin. This test refreshes the database continuously, so that kills can
-/// interrupt a refresh.
+/// the member and rejoin. This test updates the database continuously, so that kills can
+/// interrupt an update.
 #[test]
 fn database_file_exists_across_twenty_restarts() {
     let settings =

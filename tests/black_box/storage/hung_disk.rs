@@ -49,7 +49,7 @@ async fn follower_with_hung_disk_serves_writes_reads_watches_and_locks() {
 #[test]
 fn files_wait_for_a_hung_log_and_a_restart_shows_no_older_state() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "hung-log");
-    cluster.set_all(&[("snapshot-count", "50"), ("snap-db-max-age", "1s")]);
+    cluster.set_all(&[("snapshot-count", "50")]);
     cluster.start_all().unwrap();
     let leader = cluster.leader_blocking();
     let sick = (leader + 1) % 3;
@@ -83,7 +83,6 @@ fn files_wait_for_a_hung_log_and_a_restart_shows_no_older_state() {
 #[test]
 fn database_copy_follows_a_very_slow_log() {
     let mut cluster = Cluster::prepare(&programs::subject_etcd(), 3, "slow-log");
-    cluster.set_all(&[("snap-db-max-age", "1s")]);
     cluster.start_all().unwrap();
     let sick = (cluster.leader_blocking() + 1) % 3;
     let client = cluster.members[sick].client();

@@ -151,6 +151,51 @@ fn cuts_under_load_lose_no_write() {
     });
 }
 
+/// Writes objects of Kubernetes' sizes, at about 1,100 per second if the machine allows it.
+fn write_objects(url: String, mut rng: Rng) -> Background<()> {
+    Background::spawn(move |running| {
+        let client = BlockingClient::new(&url);
+        while running.is_on() {
+            let length = rng.between(300, 8000) as usize;
+            client.put(&format!("pods/{}", rng.below(2000)), &rng.bytes(length)).ok();
+            std::thread::sleep(Duration::from_millis(6));
+        }
+    })
+}
+
+/// No quoin runs in between, so etcd has only `member/snap` and the WAL as the cut has left them.
+#[test]
+fn etcd_starts_on_the_files_of_a_sole_member_after_a_cut() {
+    const WRITERS: usize = 8;
+    let cuts = programs::repetitions("POWER_ROLLBACKS", 3, 50);
+    on_each_file_system(|kind| {
+        let mut rng = Rng::new(Rng::seed_of_run("power"));
+        let mut machines = Machines::prepare(kind, 1);
+        machines.cluster.set_all(&[("snapshot-count", "500")]);
+
+        for _ in 0..cuts {
+            machines.run(&programs::subject_etcd());
+            machines.client(0).put("started", b"").expect("a put");
+            let age = || machines.cluster.members[0].metric("quoin_snap_db_age_seconds");
+            wait::until_value("quoin has replaced etcd's file", age, |age| *age <= 0.0);
+
+            let urls = machines.cluster.endpoints();
+            let writers = [(); WRITERS].map(|()| write_objects(urls[0].clone(), rng.fork()));
+            let ledger = Ledger::start(urls, WRITE_TIMEOUT);
+            machines.wait_for_writes(rng.between(100, 1500));
+            machines.client(0).compact().expect("a compaction");
+            machines.wait_for_writes(rng.between(1, 1500));
+            machines.cut_power(&[0]);
+
+            writers.into_iter().for_each(Background::stop);
+            let ledger = ledger.stop();
+            machines.run(&programs::reference_etcd());
+            ledger.check(&machines.client(0));
+            machines.cluster.stop(0);
+        }
+    });
+}
+
 /// The members' checkpoints, logs and commit indexes differ after a cut.
 #[test]
 fn etcd_serves_every_write_from_exports_after_a_cut() {

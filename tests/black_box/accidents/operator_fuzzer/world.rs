@@ -40,7 +40,7 @@ const FLAGS: &[(&str, &[&str])] = &[
 
 /// Like `FLAGS`, for flags that only quoin has.
 const QUOIN_FLAGS: &[(&str, &[&str])] = &[
-    ("snap-db-max-age", &["", "", "", "", "1s", "0"]),
+    ("snap-db-max-age", &["", "", "", "", "10m", "0"]),
     ("scrub-interval", &["", "", "2s"]),
     ("state-check-interval", &["", "", "1s"]),
 ];

@@ -113,8 +113,6 @@ impl TightCluster {
         let mut cluster = Cluster::prepare(&programs::subject_etcd(), MEMBERS, "full-disks");
         for (member, disk) in cluster.members.iter_mut().zip(&disks) {
             member.data_dir = disk.path().join("data");
-            // Refreshes of this file compete for the space.
-            member.set("snap-db-max-age", "5000000000");
         }
         cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
 

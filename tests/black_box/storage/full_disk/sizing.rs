@@ -7,7 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::TxnRequest;
-use quoin_tests::blocking::{BlockingClient, NO_SPACE, put_all};
+use quoin_tests::blocking::{NO_SPACE, put_all};
 use quoin_tests::member_files::allocated_bytes;
 use quoin_tests::rng::Rng;
 use quoin_tests::small_disk::MIB;
@@ -107,7 +107,6 @@ fn check_sizing(
     let settings = [
         ("quota-backend-bytes", quota_bytes.to_string()),
         ("max-txn-ops", keys_per_txn.to_string()),
-        ("snap-db-max-age", "1000000000".to_owned()),
         ("auto-disarm", "true".to_owned()),
     ];
     let mut member = SmallMember::start(disk_bytes, &settings);
@@ -142,7 +141,7 @@ fn check_sizing(
 
 fn check_has_space(member: &mut SmallMember) {
     let log = member.cluster.server(0).log_text();
-    for event in ["no quorum has disk space", "too little free", "failed to save snapshot"] {
+    for event in ["no quorum has disk space", "not enough free", "failed to save snapshot"] {
         assert!(!log.contains(event), "the member logged {event:?}");
     }
 }
@@ -177,7 +176,7 @@ fn churn_at_quota(
         assert!(stored_bytes(member) > quota_bytes / 100 * 97, "a write failed below the quota");
     };
     reach_quota(member);
-    refresh_database(member);
+    wait_for_database(member);
     let sizes = DirectorySizes::of(&member.cluster.members[0].data_dir);
 
     for _ in 0..COMPACTIONS {
@@ -185,19 +184,16 @@ fn churn_at_quota(
         member.wait_for_alarm(false);
         reach_quota(member);
     }
-    // This refresh has two copies of the full size.
-    refresh_database(member);
+    wait_for_database(member);
+
+    // This has two copies of the full size.
+    member.cluster.ctl_all().ok(&["defrag", "--command-timeout=10m"]);
+    check_has_space(member);
     sizes
 }
 
-/// Waits until `member/snap/db` is a database with every write. A restart skips the pause after the
-/// last refresh, which can take minutes.
-fn refresh_database(member: &mut SmallMember) {
-    check_has_space(member);
-    member.cluster.kill(0);
-    member.cluster.start_all().unwrap_or_else(|error| panic!("{error}"));
-    member.client = BlockingClient::new(&member.cluster.members[0].client_url);
-
+/// Waits until `member/snap/db` is a database with every write.
+fn wait_for_database(member: &mut SmallMember) {
     let read = || {
         check_has_space(member);
         let page = metrics::page(&member.cluster.members[0].client_url);

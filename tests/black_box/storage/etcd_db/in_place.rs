@@ -1,4 +1,4 @@
-//! Tests a database that has been refreshed by appending pages.
+//! Tests a database that is updated in place.
 
 use std::fs;
 use std::io::Read as _;
@@ -10,7 +10,7 @@ const KEYS: usize = 20;
 
 /// Starts a member with 2 MB of values, whose database is current.
 fn start_filled(member: &Member, dir: &Path) -> Server {
-    let server = start(&subject_etcd(), &member.with(&[("snap-db-max-age", "1s")]), dir);
+    let server = start(&subject_etcd(), member, dir);
     for number in 0..KEYS {
         member.ctl().ok(&["put", &format!("key/{number}"), &"v".repeat(100_000)]);
     }
@@ -19,7 +19,7 @@ fn start_filled(member: &Member, dir: &Path) -> Server {
 }
 
 #[test]
-fn small_write_appends_and_etcd_reads_every_copy() {
+fn small_write_adds_few_pages_and_etcd_reads_every_copy() {
     let dir = TempDir::new("append");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start_filled(&member, dir.path());
@@ -35,7 +35,7 @@ fn small_write_appends_and_etcd_reads_every_copy() {
     quoin.kill();
     let after = fs::metadata(database(&member)).expect("the database");
     assert_eq!(after.ino(), before.ino());
-    assert!(after.len() - before.len() < 100_000, "{} bytes", after.len() - before.len());
+    assert!(after.len() - before.len() < 250_000, "{} bytes", after.len() - before.len());
 
     let copy = dir.path().join("copy");
     slow_reader.read_to_end(&mut slow_copy).expect("the other pages");
@@ -61,7 +61,7 @@ fn small_write_appends_and_etcd_reads_every_copy() {
 }
 
 #[test]
-fn restart_appends_and_etcd_reads_the_result() {
+fn restart_keeps_the_file_and_etcd_reads_the_result() {
     let dir = TempDir::new("restart");
     let member = Member::single_member(dir.path(), "m1");
     let mut quoin = start_filled(&member, dir.path());
@@ -144,6 +144,8 @@ fn etcd_accepts_writes_with_the_same_quota() {
         member.ctl().ok(&["compact", "--physical", &(KEYS + 2 + number).to_string()]);
     }
     wait_until_current(&member);
+    let pages = || quoin_bbolt::Db::open(&quoin_vfs::OsFs, &database(&member)).map(|db| db.pages());
+    wait::until("the pages have moved down", || pages().is_ok_and(|it| it * 4096 < 2_500_000));
     quoin.kill();
 
     let _etcd = start(&reference_etcd(), &member, dir.path());
