@@ -1,7 +1,7 @@
 //! Measures the cost of a cluster that is idle or takes a few writes per second.
 //!
 //! Device bytes are those of the whole disk, so nothing else may write to it. Their extrapolation
-//! holds only if the window spans whole periods of background work, such as `--snap-db-max-age`.
+//! holds only if the window spans whole periods of background work, such as the checkpoints.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -27,13 +27,8 @@ const MINORS: std::ops::RangeInclusive<u64> = 4..=7;
 /// nested transaction (CVE-2026-33343 and CVE-2026-44283), as minor and patch versions.
 const CHECKS_PERMISSIONS_SINCE: [(u64, u64); 3] = [(4, 44), (5, 30), (6, 11)];
 
-/// Installers under which a migration is unsafe, each with a directory that it uses.
-const INSTALLERS: [(&str, &str, &str); 4] = [
-    ("/var/lib/rancher/rke2/", "RKE2", "starts its own etcd on quoin's files"),
-    ("/var/etcd/data/new.etcd/", "Gardener", "may delete quoin's files"),
-    ("/system/secrets/etcd/", "Talos", "copies member/snap/db, which may lack writes"),
-    ("/bitnami/etcd/", "Bitnami", "has scripts that quoin's image lacks"),
-];
+/// The directory of Bitnami's image, under which a migration is unsafe.
+const BITNAMI_DIR: &str = "/bitnami/etcd/";
 
 /// The findings, by check and subject.
 #[derive(Debug, Default)]
@@ -123,9 +118,9 @@ impl Preflight {
     pub fn check_installer(&mut self, config: &Config) {
         self.add(Check::Installer, "", Status::Ok, "no path is an unsafe installer's");
         for path in [&config.data_dir, &config.cert_file] {
-            let is_below = |dir: &str| Path::new(path).starts_with(dir);
-            if let Some((_, name, risk)) = INSTALLERS.iter().find(|(dir, ..)| is_below(dir)) {
-                let message = format!("the path {path} suggests {name}, which {risk}");
+            if Path::new(path).starts_with(BITNAMI_DIR) {
+                let risk = "has scripts that quoin's image lacks";
+                let message = format!("the path {path} suggests Bitnami, which {risk}");
                 self.add(Check::Installer, "", Status::Error, message);
             }
         }
@@ -443,9 +438,9 @@ mod tests {
     #[test]
     fn an_installer_is_an_error_that_names_its_path() {
         for (data_dir, installer) in [
-            ("/var/lib/rancher/rke2/server/db/etcd", Some("RKE2")),
-            ("/var/etcd/data/new.etcd", Some("Gardener")),
-            ("/var/etcd/data", None),
+            ("/bitnami/etcd/data", Some("Bitnami")),
+            ("/var/lib/rancher/rke2/server/db/etcd", None),
+            ("/var/etcd/data/new.etcd", None),
         ] {
             let config = Config { data_dir: data_dir.to_owned(), ..Config::default() };
             let mut preflight = Preflight::default();

@@ -127,7 +127,7 @@ impl Shadow {
         let store_bytes = flushed_bytes + store.unflushed_bytes() as u64;
         let memory_bytes = quoin_platform::memory_used().map(|used| (used + cache_bytes) as u64);
 
-        // `member/snap/db` takes up to 1.5 snapshots, and one more while it is replaced.
+        // `member/snap/db` takes up to 1.5 snapshots, and one more during a defragmentation.
         Needs {
             keys: self.view().keys(),
             store_bytes,

@@ -14,7 +14,7 @@ use super::{
 use crate::arguments::{MAX_VALUE, count, number, value};
 
 pub(crate) fn command() -> Command {
-    // With writes, the window must span a refresh of `member/snap/db`.
+    // With writes, the window must span a checkpoint.
     let window = number("seconds", "60", 1, MAX_LONG_SECONDS, "measured seconds; 600 with writes");
     Command::new("idle")
         .about("measure the CPU time, memory and disk writes of idle or nearly idle members")
