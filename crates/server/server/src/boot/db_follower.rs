@@ -208,13 +208,6 @@ impl DbWorker {
         let is_updated = self.write(EtcdDb::update, logged);
         if is_updated {
             self.updated_at = Some(now);
-            self.failures = 0;
-        } else {
-            // More space can appear at any moment.
-            let is_full = self.member.space.pressure() == Pressure::Full;
-            self.failures = if is_full { 1 } else { self.failures.saturating_add(1) };
-            let pause = now.elapsed().saturating_mul(RETRY_FACTOR.saturating_pow(self.failures));
-            self.retry_at = Instant::now() + pause.min(RETRY_PAUSE_MAX);
         }
         is_updated && self.db.is_sweeping()
     }
@@ -257,6 +250,7 @@ impl DbWorker {
         let is_updated = updated.is_ok();
         if is_updated {
             self.status.current_at_ms.store(at_ms, Relaxed);
+            self.failures = 0;
         }
         self.publish(false);
 
@@ -267,9 +261,22 @@ impl DbWorker {
                     "was-marker" => how == Updated::Rebuilt, "took" => started.elapsed());
             }
             Ok(Updated::Nothing | Updated::InPlace) | Err(EtcdDbError::Canceled) => {}
-            Err(error) => self.report(Err(error)),
+            Err(error) => {
+                self.back_off(started.elapsed());
+                self.report(Err(error));
+            }
         }
         is_updated
+    }
+
+    /// Delays the next update, after one that has failed in `took`.
+    fn back_off(&mut self, took: Duration) {
+        // More space can appear at any moment.
+        let is_full = self.member.space.pressure() == Pressure::Full;
+        self.failures = if is_full { 1 } else { self.failures.saturating_add(1) };
+
+        let pause = took.saturating_mul(RETRY_FACTOR.saturating_pow(self.failures));
+        self.retry_at = Instant::now() + pause.min(RETRY_PAUSE_MAX);
     }
 
     /// Returns true if the file must be a placeholder, and writes that.
