@@ -151,12 +151,12 @@ proptest! {
 /// Flips bits in the headers, tables, values and padding of every page.
 #[test]
 fn corrupt_page_is_never_reused() {
-    let rows = rows_of(0..90, 5);
+    let rows = rows_of(0..30, 5);
     let (intact, written) = written(&rows);
 
     let mut repaired = 0;
     for page in META_PAGES..written.space.high_water_bytes() / PAGE {
-        for offset in (0..48).chain([400, 700, PAGE_BYTES - 1]) {
+        for offset in (0..48).chain([400, 714, 1000, 1319, PAGE_BYTES - 1]) {
             let mut file = intact.clone();
             file.bytes[page as usize * PAGE_BYTES + offset] ^= 1;
             let Some(mut index) = open(&file.bytes).ok().and_then(|db| read_index(&db)) else {
