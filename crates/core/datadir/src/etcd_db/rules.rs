@@ -86,9 +86,9 @@ impl FileSizes {
     /// Returns true if the disk is nearly full, or if the unused pages take more than half of what
     /// the quota leaves. After a rollback, etcd would soon raise NOSPACE for the whole cluster.
     pub(super) fn is_scarce(self) -> bool {
-        let left_bytes = self.quota_bytes.checked_sub(self.used_bytes);
+        let left_bytes = self.quota_bytes.saturating_sub(self.used_bytes);
         let unused_bytes = self.high_water_bytes - self.used_bytes;
-        self.is_disk_low || left_bytes.is_some_and(|left| unused_bytes > left / 2)
+        self.is_disk_low || unused_bytes >= left_bytes / 2
     }
 }
 

@@ -82,7 +82,7 @@ fn operator_bugs_are_found_by_their_symptoms() {
 #[test]
 fn disk_space_bugs_are_found_by_their_symptoms() {
     let bugs = [
-        (Sabotage::CollectionUnbudgeted, 1, "does not free its dead bytes"),
+        (Sabotage::CollectionUnbudgeted, 0, "does not free its dead bytes"),
         (Sabotage::RebuildWithoutSpace, 43, "for a copy that does not fit"),
         (Sabotage::ImportLeftoversKept, 3, "an import fails after an interruption"),
         (Sabotage::FailingCheckpointsIgnored, 0, "are documented"),

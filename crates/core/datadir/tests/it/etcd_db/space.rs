@@ -77,7 +77,7 @@ fn file_shrinks_once_its_copies_have_had_time() {
 
 #[test]
 fn file_shrinks_at_once_on_a_full_disk_or_near_the_quota() {
-    for (free_bytes, quota_bytes) in [(300_000, -1), (100 * MB, 5_000_000)] {
+    for (free_bytes, quota_bytes) in [(300_000, -1), (100 * MB, 5_000_000), (100 * MB, 1_000_000)] {
         let mut member = Member::new(quota_bytes);
         member.leave_free(free_bytes);
         member.remove(0..2000);
