@@ -115,7 +115,11 @@ impl EtcdDb {
     ) -> Result<Updated, EtcdDbError> {
         let target = self.target(view, now_ms, proceed)?;
         if self.placement_of(view) == Placement::NextToOld {
-            return self.write_new(&target);
+            match self.write_new(&target) {
+                // The store replaces its own files at the same time.
+                Err(EtcdDbError::NoSpace) => {}
+                other => return other,
+            }
         }
 
         // Each update of a sweep passes at least one leaf.
