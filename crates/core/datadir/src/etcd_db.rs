@@ -213,7 +213,7 @@ impl EtcdDb {
     }
 
     fn replace_with_placeholder(&mut self, reason: PlaceholderReason) -> Result<(), EtcdDbError> {
-        let fs = self.budget.as_ref().map_or_else(|| self.fs.clone(), |it| it.fs(Writer::Store));
+        let fs = self.metered_fs(Writer::Store);
         let fs = fs.as_ref();
         let placeholder = Origin::placeholder(reason.text());
         let write =
@@ -253,6 +253,10 @@ impl EtcdDb {
             old_lock.invalidate_if_unlinked(&Origin::replaced_head()).map_err(failed(&snap))?;
         }
         Ok(())
+    }
+
+    fn metered_fs(&self, writer: Writer) -> Arc<dyn FileSystem> {
+        self.budget.as_ref().map_or_else(|| Arc::clone(&self.fs), |budget| budget.fs(writer))
     }
 
     fn exists(&self, path: &Path) -> Result<bool, EtcdDbError> {

@@ -164,9 +164,7 @@ impl SpacePlan {
 
     /// Returns the disk size of `docs/guides/disk.md`: 5 times the quota, plus 512 MiB.
     pub(crate) fn documented_bytes(self) -> u64 {
-        // Pages are not scaled down, and each of two versions of the database has 16 partial ones.
-        let page_bytes = if self.has_database { 2 * 16 * 4096 } else { 0 };
-        5 * self.quota_bytes + 16 * Self::SEGMENT_BYTES + page_bytes
+        5 * self.quota_bytes + 16 * Self::SEGMENT_BYTES
     }
 }
 

@@ -35,7 +35,7 @@ fn small_write_adds_few_pages_and_etcd_reads_every_copy() {
     quoin.kill();
     let after = fs::metadata(database(&member)).expect("the database");
     assert_eq!(after.ino(), before.ino());
-    assert!(after.len() - before.len() < 250_000, "{} bytes", after.len() - before.len());
+    assert!(after.len() - before.len() < 100_000, "{} bytes", after.len() - before.len());
 
     let copy = dir.path().join("copy");
     slow_reader.read_to_end(&mut slow_copy).expect("the other pages");

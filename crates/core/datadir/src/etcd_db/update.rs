@@ -93,13 +93,20 @@ impl EtcdDb {
         updated
     }
 
-    /// Returns whether the file should be updated with the view before `compaction`, and only then
-    /// with a later one. It could otherwise not drop the compacted records in small steps.
-    #[must_use]
-    pub fn needs_view_of(&self, compaction: &CompactionHash) -> bool {
-        let lacks =
-            |it: &KnownDb| it.contents.lacks_records(compaction.view(), compaction.revision());
-        self.known.as_ref().is_some_and(lacks)
+    /// Updates the file with the view before each of `compactions` whose records it lacks. A later
+    /// update could otherwise not drop those in small steps. That update also reports a failure.
+    pub fn follow_compactions(
+        &mut self,
+        compactions: Vec<CompactionHash>,
+        now_ms: u64,
+        proceed: &dyn Fn() -> bool,
+    ) {
+        for compaction in compactions {
+            let (view, revision) = (compaction.view(), compaction.revision());
+            if self.known.as_ref().is_some_and(|it| it.contents.lacks_records(view, revision)) {
+                self.update(view, now_ms, proceed).ok();
+            }
+        }
     }
 
     /// Like [`Self::update`], but leaves no compacted value in the file. It writes a new one, which
@@ -182,9 +189,15 @@ impl EtcdDb {
 
     fn update_or_replace(&mut self, target: &TargetState<'_>) -> Result<Updated, EtcdDbError> {
         // Another link is someone's backup. It changes only if no new file fits, as on etcd.
-        let is_shared =
-            !self.has_one_link() && self.placement_of(target.view) == Placement::NextToOld;
-        if !is_shared && self.know(target)? {
+        let fits = |budget: &Arc<Budget>| budget.store_space().fits_database(self.bytes());
+        if !self.has_one_link() && self.budget.as_ref().is_none_or(fits) {
+            match self.write_new(target) {
+                Err(EtcdDbError::NoSpace) => {}
+                other => return other,
+            }
+        }
+
+        if self.know(target)? {
             match self.update_in_place(target) {
                 Err(EtcdDbError::NoSpace | EtcdDbError::Io { .. }) => {}
                 other => return other,
@@ -233,7 +246,7 @@ impl EtcdDb {
         let path = self.path();
         let file_bytes = self.bytes();
         let capacity_bytes = self.capacity_bytes();
-        let fs = self.metered_fs();
+        let fs = self.metered_fs(Writer::Database);
         let open = || fs.open(&path, OpenMode::ReadWrite).map_err(failed(&path));
 
         let known = self.known.as_mut().expect("the file is known");
@@ -261,7 +274,7 @@ impl EtcdDb {
     fn write_new(&mut self, target: &TargetState<'_>) -> Result<Updated, EtcdDbError> {
         let mut contents = DbContents::default();
         let capacity_bytes = self.capacity_bytes();
-        self.replace(self.metered_fs().as_ref(), |file, path| {
+        self.replace(self.metered_fs(Writer::Database).as_ref(), |file, path| {
             target.write_whole(&mut contents, file, path, capacity_bytes)
         })?;
 
@@ -282,10 +295,6 @@ impl EtcdDb {
             Some(it) => it.stored_bytes + bytes.saturating_sub(it.contents.space().used_bytes()),
             None => bytes,
         }
-    }
-
-    fn metered_fs(&self) -> Arc<dyn quoin_vfs::FileSystem> {
-        self.budget.as_ref().map_or_else(|| Arc::clone(&self.fs), |it| it.fs(Writer::Database))
     }
 
     fn has_one_link(&self) -> bool {

@@ -89,11 +89,7 @@ impl Simulation {
         let is_due = process.ticks.is_multiple_of(UPDATE_TICKS) || file.is_sweeping();
         if is_due && (ignores_log || !process.node.is_ahead_of_log()) {
             let view = process.node.store().view();
-            for compaction in compactions.drain(..) {
-                if file.needs_view_of(&compaction) {
-                    file.update(compaction.view(), now_ms, &|| true).ok();
-                }
-            }
+            file.follow_compactions(std::mem::take(compactions), now_ms, &|| true);
             let updated = file.withhold(true).and_then(|withheld| match withheld {
                 Some(_) => Ok(Updated::Nothing),
                 None => file.update(&view, now_ms, &|| true),

@@ -239,12 +239,7 @@ impl DbWorker {
         let LoggedView { view, compactions, at_ms } = logged;
         let started = Instant::now();
         let proceed = || self.deadline.get().is_none_or(|deadline| Instant::now() < *deadline);
-        for compaction in compactions {
-            if self.db.needs_view_of(&compaction) {
-                // The next call reports a failure.
-                self.db.update(compaction.view(), at_ms, &proceed).ok();
-            }
-        }
+        self.db.follow_compactions(compactions, at_ms, &proceed);
 
         let updated = method(&mut self.db, &view, at_ms, &proceed);
         let is_updated = updated.is_ok();

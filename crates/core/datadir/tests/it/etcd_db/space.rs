@@ -129,10 +129,9 @@ fn compaction_frees_space_even_if_a_second_copy_does_not_fit() {
             member.leave_free(400_000);
             member.remove((0..4000).step_by(2));
             let compaction = member.store.take_compaction().unwrap();
-            assert!(member.db.needs_view_of(&compaction));
 
             if has_earlier_view {
-                member.db.update(compaction.view(), 2, &|| true).unwrap();
+                member.db.follow_compactions(vec![compaction], 2, &|| true);
                 let view = member.store.view();
                 let mut update = || member.db.update(&view, 2, &|| true).unwrap();
                 assert!((0..2000).any(|_| update() == Updated::Nothing));
