@@ -36,6 +36,12 @@ use crate::endpoint::{Address, Endpoint};
 use crate::tls::Handshake;
 use crate::{Addresses, ConnectFailure, ConnectStage, Options};
 
+/// The bytes of one response that are buffered until its caller reads them.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+/// The largest window that HTTP/2 allows, so that a caller that does not read delays no other.
+/// `h2` also closes a connection whose unread small frames are many in relation to this window.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+
 /// The sending half of a connection; clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct EndpointConnection {
@@ -169,7 +175,8 @@ async fn http2_handshake(
         .keep_alive_interval(options.probe_interval())
         .keep_alive_timeout(options.keepalive_timeout)
         .max_send_buf_size(1 << 20)
-        .adaptive_window(true);
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES);
 
     let (sender, connection) =
         builder.handshake(TokioIo::new(stream)).await.map_err(|error| failed(&error))?;
