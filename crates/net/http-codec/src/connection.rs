@@ -16,6 +16,7 @@ mod control;
 mod receive;
 mod send;
 mod unary;
+mod uploads;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -133,6 +134,7 @@ pub struct Http2ServerConnection {
     receive_window: u32,
     /// Bytes that the application has consumed but that no WINDOW_UPDATE has returned yet.
     unreturned: u32,
+    uploads: uploads::UploadPacing,
     /// Round-robin queue of streams with data to send. May contain closed streams.
     send_queue: VecDeque<u32>,
     /// Backpressured streams whose queued data has been written. They now wait only for space in
@@ -187,6 +189,7 @@ impl Http2ServerConnection {
             send_window: i64::from(DEFAULT_WINDOW),
             receive_window: limits.connection_window.max(DEFAULT_WINDOW),
             unreturned: 0,
+            uploads: uploads::UploadPacing::default(),
             send_queue: VecDeque::new(),
             drained: VecDeque::new(),
             passed_over: VecDeque::new(),

@@ -29,6 +29,10 @@ pub(crate) struct StreamState {
     pub(crate) held: u32,
     /// Bytes that the application has released but that no WINDOW_UPDATE has returned yet.
     pub(crate) unreturned: u32,
+    /// The bytes of the request that have arrived.
+    pub(crate) received_bytes: u64,
+    /// Whether the stream has got back the window that `uploads` takes from all streams.
+    pub(crate) is_widened: bool,
     /// Body bytes still expected, if the request has a `content-length`.
     pub(crate) remaining_length: Option<u64>,
     /// Whether the client has sent END_STREAM.
@@ -63,6 +67,8 @@ impl StreamState {
             receive_window,
             held: 0,
             unreturned: 0,
+            received_bytes: 0,
+            is_widened: false,
             remaining_length,
             is_request_complete: false,
             is_head_only: false,

@@ -2,8 +2,8 @@
 //!
 //! A client can start any number of requests and finish none. Their received bytes are charged to a
 //! per-connection budget and a process-wide budget. A request that exceeds either budget is
-//! rejected and its memory is freed. Making it wait could deadlock: waiting requests would fill the
-//! connection's flow-control window, and earlier requests could then never complete.
+//! rejected and its memory is freed. An HTTP/2 client is slowed down before that
+//! ([`ConnectionBudget::upload_bytes_max`]).
 //!
 //! Invariants:
 //! - Bytes are charged when they arrive, not when their length is declared. An RPC that waits for
@@ -29,6 +29,10 @@ use tonic::Status;
 const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// The process-wide budget for partially received requests.
 const PROCESS_BYTES_MAX: usize = 256 << 20;
+/// The large requests that one connection should have in flight, and the same while half of the
+/// process-wide budget is in use.
+const UPLOAD_BYTES_MAX: u64 = 16 << 20;
+const SCARCE_UPLOAD_BYTES_MAX: u64 = 2 << 20;
 /// The measured memory overhead of an RPC: its HTTP stream, task and timer.
 const RPC_OVERHEAD_BYTES: usize = 4 << 10;
 /// The number of maximum-size requests that must fit in the connection budget and in the process
@@ -95,6 +99,12 @@ impl PartialRequestBudget {
 }
 
 impl ConnectionBudget {
+    /// Returns the bytes of large requests beyond which flow control should hold back the client.
+    pub fn upload_bytes_max(&self) -> u64 {
+        let is_scarce = self.process.bytes() > self.process.process_bytes_max / 2;
+        if is_scarce { SCARCE_UPLOAD_BYTES_MAX } else { UPLOAD_BYTES_MAX }
+    }
+
     /// Creates an empty charge for a new request.
     pub fn charge(self: &Arc<Self>) -> RequestCharge {
         RequestCharge { connection: Arc::clone(self), bytes: 0 }

@@ -197,6 +197,8 @@ impl Http2ServerConnection {
         stream.remaining_length = stream.remaining_length.map(|missing| missing - size);
         stream.is_request_complete = is_end;
         stream.held += length;
+        stream.received_bytes += size;
+        self.uploads.unchecked_bytes += size;
 
         // Release the padding immediately, because the application never sees it.
         let padding = length - u32::try_from(content.len()).expect("a frame length fits in u32");

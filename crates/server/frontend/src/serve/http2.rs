@@ -260,6 +260,7 @@ impl Http2Connection {
             // Poll the woken RPCs until all of them are pending.
             while let Poll::Ready(Some(())) = self.calls.poll_next_unpin(context) {}
 
+            self.shared.lock().connection.pace_uploads(self.request_budget.upload_bytes_max());
             // Count the new responses before the client sees their headers. Its next connection
             // could otherwise get the same share of the budget.
             self.update_unsent();
