@@ -1,23 +1,33 @@
 //! The apply phase of a turn: applies committed entries to the store and completes waiting
 //! requests.
 
+use std::cell::LazyCell;
+
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
 use quoin_datadir::FORCED_REQUEST_ID;
 use quoin_raft::{ConfChangeKind, Entry, EntryKind, Index, Term};
 use quoin_store::{EntryData, HistoryChange, V2Changes, Witness};
 
-use crate::leases::ReadIndexWaiter;
+use crate::leases::{LeaseCall, ReadIndexWaiter, changing_leases};
 use crate::node::Node;
 use crate::{ClientWaiters, Completion, NodeEvent, NodeFatal, RetiredRecord, Turn, wire};
 
 impl<C: ClientWaiters> Node<C> {
-    /// Applies committed entries in order, then completes the writes and reads that waited for
-    /// them.
-    pub(crate) fn apply_turn(&mut self, committed: Vec<Entry>, turn: &mut Turn<C>) {
-        let has_entries = !committed.is_empty();
+    /// Applies up to `count_max` committed entries in order while it `has_time`, then completes the
+    /// writes and reads that waited for them.
+    pub(crate) fn apply_turn(
+        &mut self,
+        count_max: usize,
+        mut has_time: impl FnMut() -> bool,
+        turn: &mut Turn<C>,
+    ) {
+        let count = self.unapplied.len().min(count_max);
+        let has_entries = count > 0;
         // Reserve up front: repeated reallocation costs more than building the results.
-        turn.completions.reserve(committed.len().min(self.writes.waiting()));
-        for entry in committed {
+        turn.completions.reserve(count.min(self.writes.waiting()));
+        let mut is_out_of_time = false;
+        for _ in 0..count {
+            let entry = self.unapplied.pop_front().expect("the entries were counted");
             self.applying = Some(entry.index);
             let applied = self.apply(&entry, turn);
             if let Err(reason) = applied {
@@ -28,7 +38,13 @@ impl<C: ClientWaiters> Node<C> {
             self.applying = None;
             self.retention.applied(entry.data.len());
             self.counts.applied += 1;
+
+            is_out_of_time = !has_time();
+            if is_out_of_time {
+                break;
+            }
         }
+        turn.idle &= self.unapplied.is_empty();
 
         let applied = self.applied();
         if has_entries {
@@ -50,7 +66,7 @@ impl<C: ClientWaiters> Node<C> {
             turn.view = Some(self.store.view());
             let compact_to = self.retention.trim(&self.raft, applied);
             self.raft.compact(compact_to);
-        } else if self.wants_turn() {
+        } else if self.housekeeping.is_pending() {
             let backlog_factor = self.backlog().factor();
             self.housekeeping.slice(&mut self.store, backlog_factor);
         }
@@ -61,7 +77,28 @@ impl<C: ClientWaiters> Node<C> {
         // An applied entry may have changed the leader, and only the leader may serve lease
         // requests.
         self.check_leadership();
-        for reader in self.reads.take_ready(applied) {
+        self.complete_reads(is_out_of_time, turn);
+    }
+
+    /// Completes the confirmed reads whose index is applied.
+    ///
+    /// While expensive entries wait, a renewal passes those that do not concern its lease. The
+    /// lease could otherwise expire behind them.
+    fn complete_reads(&mut self, is_behind: bool, turn: &mut Turn<C>) {
+        let applied = self.applied();
+        let changing = LazyCell::new(|| changing_leases(&self.raft, applied));
+        let is_ready = |index, reader: &ReadIndexWaiter<C>| match reader {
+            _ if index <= applied => true,
+            ReadIndexWaiter::Lease(LeaseCall::Renew(id), _) => is_behind && !changing.contains(id),
+            ReadIndexWaiter::Client(_)
+            | ReadIndexWaiter::Lease(LeaseCall::Time(_), _)
+            | ReadIndexWaiter::Lessor(_)
+            | ReadIndexWaiter::CatchUp => false,
+        };
+
+        let ready = self.reads.take_ready(is_ready);
+        drop(changing);
+        for reader in ready {
             match reader {
                 ReadIndexWaiter::Client(waiter) => {
                     turn.completions.push(Completion::Read(waiter, Ok(())))

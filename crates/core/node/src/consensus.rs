@@ -210,6 +210,7 @@ impl<C: ClientWaiters> Node<C> {
         // The snapshot carries the current membership, which supersedes the confirmed senders.
         self.senders.clear();
         self.writes.forget_attempts();
+        self.unapplied.clear();
 
         self.store = store;
         self.store.mark_installed();

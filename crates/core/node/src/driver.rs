@@ -139,6 +139,11 @@ pub trait Environment {
     /// Returns the state of the transport's connection to the remote `leader`.
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink;
 
+    /// Returns the function that tells whether the next turn has time for another entry.
+    fn apply_budget(&mut self) -> impl FnMut() -> bool + use<Self> {
+        || true
+    }
+
     /// Called before the node computes a turn.
     ///
     /// # Errors
@@ -282,7 +287,8 @@ pub fn turn<E: Environment>(environment: &mut E) -> Result<bool, E::StopReason> 
 
     environment.begin_turn()?;
     // Computing the turn has no external effects. They all happen in `execute`.
-    let mut turn = environment.node().turn();
+    let has_time = environment.apply_budget();
+    let mut turn = environment.node().turn_while(has_time);
     environment.end_turn(std::mem::take(&mut turn.counts), &turn.events);
 
     let idle = turn.idle;

@@ -13,10 +13,12 @@
 //! - In-flight revocations are bounded by count and by attached keys, so they do not starve puts.
 //! - Every waiter has a deadline in ticks.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quoin_raft::{Entry, Index, Role, Term};
+use prost::Message as _;
+use quoin_api::etcdserverpb::InternalRaftRequest;
+use quoin_raft::{Entry, Index, Raft, Role, Term};
 use quoin_store::{Applied, ClusterVersion, LeaseChange};
 
 use crate::lessor::{InheritedLease, LeaseClock, Lessor, Renewal};
@@ -348,4 +350,16 @@ impl<C: ClientWaiters> Node<C> {
             }
         }
     }
+}
+
+/// Returns the leases that the committed entries after `applied` may grant or revoke.
+pub(crate) fn changing_leases(raft: &Raft, applied: Index) -> BTreeSet<i64> {
+    let mut leases = BTreeSet::new();
+    let entries = raft.entries_from(applied.next(), u64::MAX);
+    for entry in entries.into_iter().take_while(|entry| entry.index <= raft.commit()) {
+        let Ok(request) = InternalRaftRequest::decode(entry.data) else { continue };
+        leases.extend(request.lease_grant.map(|grant| grant.id));
+        leases.extend(request.lease_revoke.map(|revoke| revoke.id));
+    }
+    leases
 }

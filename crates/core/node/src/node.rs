@@ -14,12 +14,15 @@
 //! - A turn never reads stored values to build a response. The waiter receives what it needs to
 //!   build the response itself.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use quoin_api::history::{HistoryClaim, HistoryId};
 use quoin_api::replica::is_replica_id;
 use quoin_datadir::budget::Demand;
 use quoin_raft::{
-    Body, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError, Term,
+    Body, Entry, EntryKind, Index, Message, NodeId, Proposal, Raft, Role, SnapshotMeta, StepError,
+    Term,
 };
 use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, WrittenCheckpoint};
 
@@ -76,6 +79,8 @@ pub struct Node<C: ClientWaiters> {
     pub(crate) store: Store,
     /// At startup, the entries that the store needs before those in Raft's log.
     pub(crate) older_entries: Option<OlderEntries>,
+    /// The committed entries that Raft has delivered, and that wait for a later turn.
+    pub(crate) unapplied: VecDeque<Entry>,
     /// The entry that is being applied.
     pub(crate) applying: Option<Index>,
 
@@ -148,6 +153,7 @@ impl<C: ClientWaiters> Node<C> {
             apply_lag: ApplyLag::default(),
             raft,
             older_entries: None,
+            unapplied: VecDeque::new(),
             applying: None,
             writes: PendingWrites::new(),
             forwarded: Forwarded::default(),
@@ -471,9 +477,9 @@ impl<C: ClientWaiters> Node<C> {
         self.checkpoints.request_repair(&self.store);
     }
 
-    /// Returns true if background work needs another turn even without new input.
+    /// Returns true if entries or background work need another turn even without new input.
     pub fn wants_turn(&self) -> bool {
-        self.housekeeping.is_pending()
+        !self.unapplied.is_empty() || self.housekeeping.is_pending()
     }
 
     /// Starts an election without waiting for the election timeout.
@@ -623,6 +629,12 @@ impl<C: ClientWaiters> Node<C> {
     ///
     /// A turn passes the pending requests to Raft, takes its `Ready` and applies committed entries.
     pub fn turn(&mut self) -> Turn<C> {
+        self.turn_while(|| true)
+    }
+
+    /// Like [`Self::turn`], but leaves the remaining entries to the next turn once `has_time`
+    /// returns false. It is asked after each entry.
+    pub fn turn_while(&mut self, has_time: impl FnMut() -> bool) -> Turn<C> {
         let mut turn = Turn {
             messages: Vec::new(),
             log: LogWork::default(),
@@ -644,7 +656,15 @@ impl<C: ClientWaiters> Node<C> {
             self.submit_pending();
             let committed = self.consensus_turn(&mut turn);
             self.unwritten.write_started(turn.log.ready);
-            self.apply_turn(committed, &mut turn);
+
+            // A leader first tells the followers of new commits. If an entry takes longer than an
+            // election timeout, they are then busy with it as well, and do not miss the heartbeats.
+            let is_announcing = self.unapplied.is_empty()
+                && self.raft.role() == Role::Leader
+                && !turn.messages.is_empty();
+            let count_max = if is_announcing { 0 } else { usize::MAX };
+            self.unapplied.extend(committed);
+            self.apply_turn(count_max, has_time, &mut turn);
         }
 
         turn.log.erased = self.erased.take();

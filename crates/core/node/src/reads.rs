@@ -123,10 +123,10 @@ impl<W> PendingReads<W> {
         count > 0
     }
 
-    /// Removes and returns the reads whose confirmed index has been applied.
-    pub(crate) fn take_ready(&mut self, applied: Index) -> Vec<W> {
+    /// Removes and returns the reads that are ready, given their confirmed index.
+    pub(crate) fn take_ready(&mut self, is_ready: impl Fn(Index, &W) -> bool) -> Vec<W> {
         // Scan all reads, because another leader may have confirmed a later round at a lower index.
-        let ready = self.confirmed.extract_if(.., |(index, _)| *index <= applied);
+        let ready = self.confirmed.extract_if(.., |(index, read)| is_ready(*index, &read.waiter));
         ready.map(|(_, read)| read.waiter).collect()
     }
 
@@ -178,8 +178,8 @@ mod tests {
 
         assert!(!reads.confirm(&(u64::MAX - 1).to_be_bytes(), Index(1)));
         assert!(reads.confirm(&first, Index(1)));
-        assert_eq!(reads.take_ready(Index(1)), ["first"]);
+        assert_eq!(reads.take_ready(|_, _| true), ["first"]);
         assert!(reads.confirm(&retry, Index(1)));
-        assert_eq!(reads.take_ready(Index(1)), ["second"]);
+        assert_eq!(reads.take_ready(|_, _| true), ["second"]);
     }
 }

@@ -59,7 +59,8 @@ impl<C: ClientWaiters> Node<C> {
 
         // No request is waiting, so free the records of the last checkpoint all at once.
         self.store.continue_install(usize::MAX);
-        self.apply_turn(batch, turn);
+        self.unapplied.extend(batch);
+        self.apply_turn(usize::MAX, || true, turn);
         // Raft does not have these entries, so it cannot retain them for followers.
         self.retention.clear();
     }

@@ -5,7 +5,8 @@
 //! (`lending`).
 //!
 //! Each loop iteration drains both sources, ticks if a tick is due, and then runs turns until the
-//! node is idle. A turn is one pass that takes Raft's `Ready` and applies committed entries.
+//! node is idle or its time is up. A turn is one pass that takes Raft's `Ready` and applies
+//! committed entries.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -50,6 +51,8 @@ mod borrow;
 
 /// Maximum inputs drained before the next turn, so that a flood cannot delay ticks and responses.
 const INPUTS_PER_TURN: usize = 4096;
+/// Turns run for this fraction of a tick, so that expensive entries delay no heartbeat or renewal.
+const TURNS_TICK_DIVISOR: u32 = 10;
 /// The delay of a tick that the node does not need. It still reports corruption that reads found.
 const RESTING_TICK_DELAY: Duration = Duration::from_secs(1);
 /// How long shutdown waits for a final checkpoint; see [`Node::prepare_stop`].
@@ -168,6 +171,7 @@ pub fn start(
         is_resting: false,
         stopping_since: None,
         turn_started_at: Instant::now(),
+        turns_until: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
         unhashed: None,
@@ -234,6 +238,8 @@ struct ConsensusThread {
     is_resting: bool,
     stopping_since: Option<Instant>,
     turn_started_at: Instant,
+    /// The time at which the turns pause for inputs and ticks.
+    turns_until: Instant,
     /// The time of the last tick as leader, used to detect late heartbeats.
     last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
@@ -301,7 +307,7 @@ impl ConsensusThread {
         let has_requests = self.take_requests();
         self.tick();
         self.check_space();
-        self.run_until_idle();
+        let is_idle = self.run_turns();
 
         // Newly queued writes need another step, which asks for the returned tickets.
         let has_queued = has_requests && self.admission.waiting > 0;
@@ -309,7 +315,7 @@ impl ConsensusThread {
             && self.admission.waiting == 0
             && self.stopping_since.is_none();
 
-        Some(if has_queued || self.has_delay_changed() || self.node.wants_turn() {
+        Some(if !is_idle || has_queued || self.has_delay_changed() || self.node.wants_turn() {
             Instant::now()
         } else if self.is_resting {
             self.next_tick + RESTING_TICK_DELAY
@@ -490,15 +496,29 @@ impl ConsensusThread {
         })
     }
 
-    /// Runs turns until the node is idle.
+    /// Runs turns until the node is idle, without any input in between.
     fn run_until_idle(&mut self) {
+        while !self.run_turns() {}
+    }
+
+    /// Runs turns until the node is idle. Returns false if their time is up before that.
+    fn run_turns(&mut self) -> bool {
+        self.start_turns();
         self.load_durable();
         while let Ok(is_idle) = self.turn()
             && !is_idle
         {
+            if Instant::now() >= self.turns_until {
+                return false;
+            }
             self.load_durable();
         }
         self.deps.member.metrics.consensus.snapshot_apply_in_progress.set(0);
+        true
+    }
+
+    fn start_turns(&mut self) {
+        self.turns_until = Instant::now() + self.deps.tick / TURNS_TICK_DIVISOR;
     }
 
     /// Records a turn's metrics and logs a warning if applying was slow.
@@ -586,6 +606,11 @@ impl Environment for ConsensusThread {
 
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink {
         self.deps.network.leader_link(leader)
+    }
+
+    fn apply_budget(&mut self) -> impl FnMut() -> bool + use<> {
+        let until = self.turns_until;
+        move || Instant::now() < until
     }
 
     fn begin_turn(&mut self) -> Result<(), Halted> {

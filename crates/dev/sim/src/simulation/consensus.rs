@@ -397,7 +397,7 @@ impl<'a> SimEnvironment<'a> {
     }
 }
 
-impl Environment for SimEnvironment<'_> {
+impl<'a> Environment for SimEnvironment<'a> {
     type Clients = Requests;
     type StopReason = SimStop;
 
@@ -415,6 +415,16 @@ impl Environment for SimEnvironment<'_> {
             false => LeaderLink::Down,
             true if is_old => LeaderLink::Basic,
             true => LeaderLink::Extended,
+        }
+    }
+
+    /// In a fifth of the runs, a turn has time for only one to three entries.
+    fn apply_budget(&mut self) -> impl FnMut() -> bool + use<'a> {
+        let Simulation { seed, rng, .. } = self.simulation;
+        let mut entries = if *seed % 5 == 4 { rng.between(1, 3) } else { u64::MAX };
+        move || {
+            entries -= 1;
+            entries > 0
         }
     }
 

@@ -1,6 +1,7 @@
 //! Runs turns on a thread that has borrowed the node. See `lending`.
 
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use quoin_critical_task::AbortOnPanic;
 
@@ -67,6 +68,7 @@ impl ConsensusThread {
         }
         self.check_space();
 
+        self.start_turns();
         loop {
             self.load_durable();
             self.node.persisted(self.loaded_durable);
@@ -78,6 +80,9 @@ impl ConsensusThread {
             let Ok(is_idle) = self.turn() else { return false };
             if is_idle {
                 return self.can_lend();
+            }
+            if Instant::now() >= self.turns_until {
+                return false;
             }
         }
     }
