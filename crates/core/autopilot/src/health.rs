@@ -28,6 +28,8 @@ pub(crate) struct ObservedSeat<'a> {
     /// The member's settings, if it responded.
     pub(crate) profile: Option<&'a Profile>,
     pub(crate) condition: Condition,
+    /// The number of voters that the member cannot reach, if it responded.
+    pub(crate) missed_voters: usize,
     /// For how long the member has been in this condition.
     pub(crate) for_ms: u64,
     /// The time since the member was last stable. A restart does not reset it.
@@ -112,6 +114,7 @@ impl Health {
                 seat,
                 profile: found.map(|(profile, _)| profile),
                 condition,
+                missed_voters: found.map_or(0, |(_, it)| it.evidence.unreachable.len()),
                 for_ms: now_ms.saturating_sub(timeline.since_ms),
                 unstable_ms: timeline.unstable_since_ms.map_or(0, |at| now_ms.saturating_sub(at)),
             }

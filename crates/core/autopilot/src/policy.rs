@@ -123,8 +123,12 @@ impl<'a> Situation<'a> {
 
     /// Returns a transfer to the stable voter with the highest priority, if that is above this
     /// leader's. Priorities only rise along such transfers, so they cannot cycle.
+    ///
+    /// A voter that reaches fewer voters is left out, because Raft would move the leadership back.
     pub(crate) fn preferred_leader(&self) -> Option<Decision> {
+        let own_missed = self.members.iter().find(|it| it.seat.id == self.own.id)?.missed_voters;
         let stable = self.voters().filter(|voter| self.is_stable(voter) && !voter.is_retiring());
+        let stable = stable.filter(|voter| voter.missed_voters <= own_missed);
         let best = stable.max_by_key(|voter| voter.priority())?;
         let (higher, own) = (best.priority(), self.own.priority);
         let reason = format!("its leader priority is {higher}, and that of the leader is {own}");

@@ -153,11 +153,13 @@ fn bodies() -> Vec<Body> {
             context: context.clone(),
             lacks_space: false,
             receipt: Index::ZERO,
+            reach: 0,
         },
         Body::HeartbeatResponse {
             context: context.clone(),
             lacks_space: true,
             receipt: Index::ZERO,
+            reach: 0,
         },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: true },
         Body::Vote { last_index: Index(8), last_term: Term(2), transfer: false },

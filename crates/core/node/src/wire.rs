@@ -66,7 +66,8 @@ fn encode_body(body: Body, wire: &mut raftpb::Message) -> i32 {
             wire.context = context;
             Type::MsgHeartbeat
         }
-        Body::HeartbeatResponse { context, lacks_space, receipt } => {
+        Body::HeartbeatResponse { context, lacks_space, receipt, reach } => {
+            wire.reject_hint = reach;
             wire.commit = receipt.0;
             wire.reject = lacks_space;
             wire.context = context;
@@ -215,7 +216,8 @@ fn decode_body(kind: Type, wire: raftpb::Message) -> Result<Body, WireError> {
         },
         Type::MsgHeartbeatResp => {
             let receipt = Index(wire.commit);
-            Body::HeartbeatResponse { context: wire.context, lacks_space: wire.reject, receipt }
+            let raftpb::Message { context, reject: lacks_space, reject_hint: reach, .. } = wire;
+            Body::HeartbeatResponse { context, lacks_space, receipt, reach }
         }
         Type::MsgVote => {
             let transfer = wire.context == CAMPAIGN_TRANSFER;

@@ -42,6 +42,7 @@ impl Raft {
     pub fn tick(&mut self) {
         self.writes.tick();
         self.tick_witness();
+        self.reach.tick();
         self.leaderless_ticks =
             if self.leader().is_none() { self.leaderless_ticks.saturating_add(1) } else { 0 };
         if let Some(mut leader) = self.as_leader() {
@@ -229,6 +230,7 @@ impl Raft {
         is_blank: bool,
     ) {
         self.stop_failover_if_alive(from);
+        self.count_responder(from);
 
         // Ignore responses to an earlier pre-vote.
         let own_term = self.ballot.term();
@@ -461,7 +463,7 @@ impl Raft {
         self.outbox.notice(Notice::Became { role: Role::Leader, term });
     }
 
-    fn other_voters(&self) -> Vec<NodeId> {
+    pub(crate) fn other_voters(&self) -> Vec<NodeId> {
         let voters = self.conf().voters.iter().copied();
         voters.filter(|&node| node != self.config.id).collect()
     }

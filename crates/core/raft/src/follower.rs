@@ -88,6 +88,7 @@ impl Raft {
 
         self.log.commit_to(commit);
         self.report_relay(from);
+        self.poll_if_due();
 
         let term = self.ballot.term();
         let body = self.heartbeat_response(context);
@@ -105,7 +106,8 @@ impl Raft {
     /// Returns the response to a heartbeat with `context`.
     pub(crate) fn heartbeat_response(&self, context: Bytes) -> Body {
         let receipt = self.log.unsynced_applied();
-        Body::HeartbeatResponse { context, lacks_space: self.space.lacks_space, receipt }
+        let reach = self.reported_reach();
+        Body::HeartbeatResponse { context, lacks_space: self.space.lacks_space, receipt, reach }
     }
 
     /// Installs a snapshot from the leader, unless the log already contains its last entry.

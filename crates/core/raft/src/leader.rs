@@ -34,6 +34,7 @@ use crate::notice::Notice;
 use crate::outbox::Outbox;
 use crate::progress::Progress;
 use crate::quorum::Quorum;
+use crate::reach::Reach;
 use crate::read_only::ReadOnly;
 use crate::space::SpaceState;
 use crate::types::{ConfState, Index, NodeId, Term};
@@ -55,6 +56,8 @@ pub(crate) struct LeaderState {
     checked_commits: [Index; 2],
     /// The leadership transfer in progress, if any.
     transfer: Option<Transfer>,
+    /// The ticks for which a follower has reached more voters than this node.
+    outreached_ticks: u32,
     /// The voters to which a transfer has timed out, oldest first.
     failed_transferees: Vec<NodeId>,
     /// Set after the leader applies its own removal, while it waits for the voters to learn of it.
@@ -85,6 +88,7 @@ impl LeaderState {
             heartbeat_elapsed: 0,
             checked_commits: [Index::ZERO; 2],
             transfer: None,
+            outreached_ticks: 0,
             failed_transferees: Vec::new(),
             removal: None,
             pending_conf_index: Index::ZERO,
@@ -139,6 +143,8 @@ enum TransferReason {
     Space,
     /// The leader's disk has stalled.
     Stall,
+    /// The transferee reaches more voters.
+    Reach,
 }
 
 /// Whether a leader keeps its role after handling an input.
@@ -161,6 +167,7 @@ pub(crate) struct Leader<'a> {
     pub(crate) writes: &'a WriteQueue,
     pub(crate) log: &'a mut Log,
     pub(crate) space: &'a mut SpaceState,
+    pub(crate) reach: &'a mut Reach,
     pub(crate) outbox: &'a mut Outbox,
     pub(crate) state: &'a mut LeaderState,
 }
@@ -192,6 +199,7 @@ impl Leader<'_> {
         }
 
         self.transfer_if_stalled();
+        self.transfer_if_outreached();
         if self.state.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.state.heartbeat_elapsed = 0;
             self.broadcast_heartbeat();

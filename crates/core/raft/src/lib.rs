@@ -79,7 +79,8 @@
 //! state modules, never the reverse.
 //!
 //! `quorum` decides which voters are enough to elect, commit or confirm, with or without a witness.
-//! `space` keeps entries away from a member whose disk is full.
+//! `space` keeps entries away from a member whose disk is full. `reach` moves the leadership across
+//! a broken link.
 //!
 //! Where to look:
 //! - `pace` and `progress`: the followers that lag, as one with a slow disk does.
@@ -104,6 +105,7 @@ mod pace;
 mod progress;
 mod quorum;
 mod raft;
+mod reach;
 mod read_only;
 mod ready;
 mod replica_relay;

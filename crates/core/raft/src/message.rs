@@ -64,6 +64,9 @@ pub enum Body {
         /// The sender's applied index if its disk is behind that, and otherwise zero. It affects
         /// only flow control, because a crash can still lose those entries.
         receipt: Index,
+        /// The number of voters that the sender reaches, if it knows of one without a leader and
+        /// would take over. Otherwise zero.
+        reach: u64,
     },
     /// A candidate's request for a vote.
     Vote {

@@ -144,6 +144,13 @@ pub enum Notice {
         /// The node's term.
         term: Term,
     },
+    /// The leader transfers leadership to a voter that reaches more voters.
+    Outreached {
+        /// The transferee.
+        to: NodeId,
+        /// The node's term.
+        term: Term,
+    },
     /// The leader sent `TimeoutNow` to the transferee.
     TimeoutNowSent {
         /// The transferee.

@@ -65,6 +65,8 @@ pub(crate) struct Progress {
     lacks_space: bool,
     /// The last entry that the follower gets although it lacks space.
     offered: Index,
+    /// The number of voters that the follower has last reported to reach.
+    pub(crate) reach: u64,
     pub(crate) pace: Pace,
     flow: Flow,
     max_inflight: usize,
@@ -85,6 +87,7 @@ impl Progress {
             silent_ticks: 0,
             lacks_space: false,
             offered: Index::ZERO,
+            reach: 0,
             pace: Pace::new(next),
             flow: Flow::Probe,
             max_inflight,
@@ -146,6 +149,11 @@ impl Progress {
     /// Returns true if the follower has responded to a heartbeat in the last `ticks`, or is new.
     pub(crate) fn is_heard_within(&self, ticks: u32) -> bool {
         self.silent_ticks <= ticks
+    }
+
+    /// Returns the ticks since the follower last responded to a heartbeat.
+    pub(crate) fn silent_ticks(&self) -> u32 {
+        self.silent_ticks
     }
 
     pub(crate) fn lacks_space(&self) -> bool {

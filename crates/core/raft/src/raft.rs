@@ -26,6 +26,7 @@ use crate::message::{Body, Message, Proposal};
 use crate::notice::{Notice, VoteDecision, VoteKind};
 use crate::outbox::Outbox;
 use crate::quorum::Quorum;
+use crate::reach::Reach;
 use crate::ready::SoftState;
 use crate::role::{Failover, RoleState};
 use crate::space::SpaceState;
@@ -64,6 +65,7 @@ pub struct Raft {
     /// The voters that were reported down or timed out since this node last heard from a leader,
     /// and have sent nothing since. If elected, it does not wait for them. Empty on a leader.
     pub(crate) suspects: BTreeSet<NodeId>,
+    pub(crate) reach: Reach,
     pub(crate) relay: RelayState,
     pub(crate) space: SpaceState,
     pub(crate) witness: Option<WitnessLink>,
@@ -116,6 +118,7 @@ impl Raft {
             leaderless_ticks: 0,
             failover: None,
             suspects: BTreeSet::new(),
+            reach: Reach::default(),
             relay: RelayState::default(),
             space: SpaceState::default(),
             witness: None,
@@ -325,6 +328,7 @@ impl Raft {
             writes: &self.writes,
             log: &mut self.log,
             space: &mut self.space,
+            reach: &mut self.reach,
             outbox: &mut self.outbox,
             state: self.role.leadership_mut()?,
         })
@@ -432,6 +436,9 @@ impl Raft {
                 let last = EntryId { index: *last_index, term: *last_term };
                 let remaining_ticks = self.config.election_ticks - self.ticks_since_leader();
                 self.notice_vote(poll, from, last, VoteDecision::InLease { remaining_ticks });
+                if poll == VoteKind::Pre && self.role.leadership().is_none() {
+                    self.reach.request_poll();
+                }
                 return false;
             }
             // These carry a future term that no node has entered yet, so keep the current term.
@@ -485,9 +492,10 @@ impl Raft {
                     leader.handle_append_response(from, index, reject);
                 }
             }
-            Body::HeartbeatResponse { context, lacks_space, receipt } => {
+            Body::HeartbeatResponse { context, lacks_space, receipt, reach } => {
                 if let Some(mut leader) = self.as_leader() {
                     leader.handle_receipt(from, receipt);
+                    leader.handle_reach(from, reach);
                 }
                 self.handle_heartbeat_response(from, &context, lacks_space);
             }

@@ -14,7 +14,10 @@ const STALE: &str = "its data directory is empty or out of date";
 pub(super) fn notice_record(id: NodeId, notice: &Notice) -> LogRecord {
     let text = text(id, notice);
     let record = match notice {
-        Notice::QuorumLost | Notice::DiskStalled { .. } | Notice::VoteDiscounted { .. } => {
+        Notice::QuorumLost
+        | Notice::DiskStalled { .. }
+        | Notice::Outreached { .. }
+        | Notice::VoteDiscounted { .. } => {
             record!(Warn, text)
         }
         Notice::Started { .. }
@@ -102,6 +105,9 @@ fn text(id: NodeId, notice: &Notice) -> String {
             "{id} [term {term}] rejects proposals and transfers leadership to {to} \
              because its log write did not complete within an election timeout"
         ),
+        Notice::Outreached { to, term } => {
+            format!("{id} [term {term}] transfers leadership to {to}, which reaches more voters")
+        }
         Notice::TimeoutNowSent { to, was_caught_up: true } => {
             format!(
                 "{id} sends MsgTimeoutNow to {to} immediately as {to} already has up-to-date log"

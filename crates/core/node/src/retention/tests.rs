@@ -137,6 +137,7 @@ impl LeaderFixture {
                 context: Bytes::new(),
                 lacks_space: false,
                 receipt: Index::ZERO,
+                reach: 0,
             },
         );
     }
@@ -173,6 +174,7 @@ impl LeaderFixture {
                 context: Bytes::new(),
                 lacks_space: false,
                 receipt: Index::ZERO,
+                reach: 0,
             },
         );
     }
@@ -222,7 +224,12 @@ fn snapshot_is_not_sent_if_obsolete_by_end_of_turn() {
     let refused = quoin_raft::Rejection { hint_index: Index(3), hint_term: Term(1) };
     for body in [
         Body::AppendResponse { index, reject: Some(refused) },
-        Body::HeartbeatResponse { context: Bytes::new(), lacks_space: false, receipt: Index::ZERO },
+        Body::HeartbeatResponse {
+            context: Bytes::new(),
+            lacks_space: false,
+            receipt: Index::ZERO,
+            reach: 0,
+        },
         Body::AppendResponse { index, reject: None },
     ] {
         world.node.step(Message { from, to, term, body }).expect("the message is valid");

@@ -1,4 +1,5 @@
-//! Transfers leadership, on request or because the leader's disk has stalled or is full.
+//! Transfers leadership: on request, because the leader's disk has stalled or is full, or because
+//! another voter has a greater [reach](crate::reach).
 //!
 //! Heartbeats and commits do not depend on the leader's disk, so followers cannot detect a stall.
 //! Such a leader can neither apply a membership change nor read old entries for a follower, and
@@ -8,6 +9,7 @@
 //! - A transfer only triggers an election. The new leader still needs a majority of votes.
 //! - A stalled leader transfers only while a quorum, excluding itself, has durable entries beyond
 //!   its own. If all disks are slow or the other voters are down, it remains the leader.
+//! - The reach grows with each transfer for a broken link, so fixed links allow no cycle.
 //! - A voter that ignores a transfer is asked again only after all other fit ones.
 
 use std::cmp::Reverse;
@@ -16,6 +18,11 @@ use super::{Leader, Transfer, TransferReason};
 use crate::message::Body;
 use crate::notice::Notice;
 use crate::types::{Index, NodeId};
+
+/// A voter that returns connects to its peers one after another. A greater reach must therefore
+/// last for this fraction of that voter's silence, up to `PATIENCE_TIMEOUTS` election timeouts.
+const PATIENCE_DIVISOR: u32 = 4;
+const PATIENCE_TIMEOUTS: u32 = 3;
 
 impl Leader<'_> {
     /// Starts a leadership transfer to the voter `to`. Passing this node's own ID aborts a transfer
@@ -89,6 +96,53 @@ impl Leader<'_> {
         if let Some(to) = self.best_transferee(fit) {
             self.start_transfer(to, TransferReason::Space);
         }
+    }
+
+    /// Records the number of voters that a follower reaches.
+    pub(crate) fn handle_reach(&mut self, from: NodeId, reach: u64) {
+        if let Some(progress) = self.follower_mut(from) {
+            progress.reach = reach;
+        }
+    }
+
+    /// Starts a transfer to the voter with the greatest reach, if that has exceeded this node's for
+    /// a while.
+    pub(super) fn transfer_if_outreached(&mut self) {
+        let Some((to, silent_ticks)) = self.better_connected() else {
+            self.state.outreached_ticks = 0;
+            return;
+        };
+
+        self.state.outreached_ticks = self.state.outreached_ticks.saturating_add(1);
+        let patience_max = self.config.election_ticks.saturating_mul(PATIENCE_TIMEOUTS);
+        let patience = (silent_ticks / PATIENCE_DIVISOR).min(patience_max);
+        let is_busy = self.state.transfer.is_some() || self.state.removal.is_some();
+        if self.state.outreached_ticks < patience || is_busy || self.reach.is_resting() {
+            return;
+        }
+
+        self.reach.start_rest(self.config);
+        self.outbox.notice(Notice::Outreached { to, term: self.term });
+        self.start_transfer(to, TransferReason::Reach);
+    }
+
+    /// Returns a voter that keeps up and reaches more voters than this node, and the shortest
+    /// silence of those that this node misses.
+    fn better_connected(&self) -> Option<(NodeId, u32)> {
+        let timeout = self.config.election_ticks;
+        let followers = self.state.progress.iter().filter(|(node, _)| **node != self.config.id);
+        let followers = followers.filter(|(_, progress)| !progress.is_learner());
+
+        let missed = followers.clone().filter(|(_, it)| !it.is_heard_within(timeout));
+        let silent_ticks = missed.clone().map(|(_, it)| it.silent_ticks()).min()?;
+        let own_reach = (self.conf.voters.len() - missed.count()) as u64;
+
+        // The leader rejects proposals until the transferee has caught up.
+        let fit = followers.filter(|(_, it)| it.is_heard_within(timeout));
+        let fit = fit.filter(|(_, it)| it.pace.is_within(timeout) && it.reach > own_reach);
+        let greatest = fit.clone().map(|(_, it)| it.reach).max()?;
+        let best = fit.filter(|(_, it)| it.reach == greatest).map(|(node, _)| *node);
+        Some((self.best_transferee(best)?, silent_ticks))
     }
 
     /// Aborts a transfer that did not finish within an election timeout, so that this leader

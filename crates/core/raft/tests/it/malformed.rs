@@ -98,7 +98,7 @@ fn body() -> impl Strategy<Value = Body> {
             Body::Heartbeat { commit, context, full_voter: NodeId(voter) }
         }),
         2 => (context(), any::<bool>(), index()).prop_map(|(context, lacks_space, receipt)| {
-            Body::HeartbeatResponse { context, lacks_space, receipt }
+            Body::HeartbeatResponse { context, lacks_space, receipt, reach: receipt.0 }
         }),
         1 => (index(), term(), any::<bool>()).prop_map(|(last_index, last_term, transfer)| {
             Body::Vote { last_index, last_term, transfer }
@@ -225,6 +225,7 @@ fn responses_from_non_members_are_ignored() {
             context: Bytes::new(),
             lacks_space: false,
             receipt: Index::ZERO,
+            reach: 0,
         }))
         .unwrap();
     assert_eq!(member.raft.term(), Term(0), "their term is ignored too");
@@ -245,7 +246,7 @@ fn heartbeat_contexts_are_returned_byte_for_byte() {
         let ready = member.raft.ready().unwrap();
         assert_eq!(
             ready.messages[0].body,
-            Body::HeartbeatResponse { context, lacks_space: false, receipt: Index::ZERO }
+            Body::HeartbeatResponse { context, lacks_space: false, receipt: Index::ZERO, reach: 0 }
         );
     }
 }

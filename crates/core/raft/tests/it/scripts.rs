@@ -423,11 +423,12 @@ fn describe(message: &Message) -> String {
                 if full_voter.is_none() { String::new() } else { format!("full={full_voter} ") };
             format!("heartbeat commit={commit} {space}{}", text(context))
         }
-        Body::HeartbeatResponse { context, lacks_space, receipt } => {
+        Body::HeartbeatResponse { context, lacks_space, receipt, reach } => {
+            let reach = if *reach == 0 { String::new() } else { format!("reach={reach} ") };
             let receipt =
                 if receipt.0 == 0 { String::new() } else { format!("receipt={receipt} ") };
             let space = if *lacks_space { "lacks-space " } else { "" };
-            format!("heartbeat response {space}{receipt}{}", text(context))
+            format!("heartbeat response {space}{receipt}{reach}{}", text(context))
         }
         Body::Vote { last_index, last_term, transfer } => {
             let why = if *transfer { " by order" } else { "" };

@@ -51,11 +51,12 @@ impl Simulation {
         Ok(())
     }
 
-    /// Models etcd, which neither sends nor reads a receipt.
+    /// Models etcd, which neither sends nor reads a receipt or a reach.
     fn drop_unknown_receipt(&self, message: &mut Message) {
         let is_unknown = self.is_old(message.from) || self.is_old(message.to);
-        if is_unknown && let Body::HeartbeatResponse { receipt, .. } = &mut message.body {
+        if is_unknown && let Body::HeartbeatResponse { receipt, reach, .. } = &mut message.body {
             *receipt = Index::ZERO;
+            *reach = 0;
         }
     }
 
