@@ -276,6 +276,23 @@ impl Rpc {
         matches!(self.row().idempotence, Idempotence::Write)
     }
 
+    /// Returns true if a member that is out of touch gives the RPC back before it starts. These are
+    /// the unary RPCs of applications that always need a quorum.
+    pub const fn is_given_back(self) -> bool {
+        matches!(
+            self,
+            Self::Compact
+                | Self::LeaseGrant
+                | Self::LeaseRevoke
+                | Self::Campaign
+                | Self::Proclaim
+                | Self::Leader
+                | Self::Resign
+                | Self::Lock
+                | Self::Unlock
+        )
+    }
+
     /// Returns true if a learner serves the RPC.
     pub const fn is_served_by_learners(self) -> bool {
         matches!(self.row().served_by, ServedBy::Learner)

@@ -89,6 +89,7 @@ impl<C: ClientWaiters> Node<C> {
         let changing = LazyCell::new(|| changing_leases(&self.raft, applied));
         let is_ready = |index, reader: &ReadIndexWaiter<C>| match reader {
             _ if index <= applied => true,
+            ReadIndexWaiter::Probe => self.contact.is_met(index, self.raft.commit()),
             ReadIndexWaiter::Lease(LeaseCall::Renew(id), _) => is_behind && !changing.contains(id),
             ReadIndexWaiter::Client(_)
             | ReadIndexWaiter::Lease(LeaseCall::Time(_), _)
@@ -105,6 +106,7 @@ impl<C: ClientWaiters> Node<C> {
                 }
                 ReadIndexWaiter::Lease(call, waiter) => self.serve_lease(call, waiter),
                 ReadIndexWaiter::CatchUp => self.disk_state.read_ended(true),
+                ReadIndexWaiter::Probe => self.contact.succeed(self.now),
                 ReadIndexWaiter::Lessor(term) => {
                     self.lessor_confirmed(term);
                     // The next turn proposes the revocations of the expired leases.

@@ -137,7 +137,9 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         // Lease requests belong on the leader, so their callers must route them again.
-        let lost = self.reads.restart(|reader| matches!(reader, ReadIndexWaiter::Client(_)));
+        let lost = self.reads.restart(|reader| {
+            matches!(reader, ReadIndexWaiter::Client(_) | ReadIndexWaiter::Probe)
+        });
         if !lost.is_empty() {
             self.counts.failed_reads += 1;
         }

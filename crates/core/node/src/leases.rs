@@ -54,6 +54,8 @@ pub(crate) enum ReadIndexWaiter<C: ClientWaiters> {
     Lessor(Term),
     /// The member itself, which serves again once it has caught up.
     CatchUp,
+    /// The member itself, which tests its `contact` with the cluster.
+    Probe,
 }
 
 /// A renewal that waits for a log entry about its lease to be applied.

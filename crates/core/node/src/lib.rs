@@ -12,6 +12,7 @@
 //! - [`Turn`]: the effects of a turn.
 //! - `writes`, `reads`, `leases`, `members`: pending client requests.
 //! - `attempts`: proposing a write again after its leader failed.
+//! - `contact`: whether the member is in touch with its cluster.
 //! - `lessor`: lease expiry.
 //! - `leadership`, `senders`: the current leader, and which peers' messages are accepted.
 //! - [`life`], [`survey`]: what a member asks the other nodes, and what it does about the
@@ -50,6 +51,7 @@ mod backlog;
 mod by_id;
 mod checkpoints;
 mod consensus;
+mod contact;
 mod disk_pace;
 mod disk_state;
 pub mod driver;
@@ -89,6 +91,7 @@ mod write_stall;
 mod writes;
 
 pub use backlog::{Backlog, WriteDelay};
+pub use contact::Contact;
 pub use driver::{Environment, NodeInput};
 pub use leadership::LeaderLink;
 pub use leases::LeaseCall;

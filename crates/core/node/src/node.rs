@@ -29,6 +29,7 @@ use quoin_store::{AppliedEntry, Checkpoint, EntryData, Store, V2Changes, Written
 use crate::apply_lag::ApplyLag;
 use crate::backlog::Backlog;
 use crate::checkpoints::CheckpointScheduler;
+use crate::contact::ContactProbes;
 use crate::disk_state::DiskState;
 use crate::forwarded::{Forwarded, ForwardedBatch};
 use crate::housekeeping::Housekeeping;
@@ -93,6 +94,7 @@ pub struct Node<C: ClientWaiters> {
 
     // State kept about other members.
     pub(crate) leadership: Leadership,
+    pub(crate) contact: ContactProbes,
     pub(crate) senders: ConfirmedSenders,
     pub(crate) retention: Retention,
     pub(crate) backfill: Backfill,
@@ -161,6 +163,7 @@ impl<C: ClientWaiters> Node<C> {
             leases: LeaseState::new(clock),
             completions: Vec::new(),
             leadership: Leadership::new(),
+            contact: ContactProbes::default(),
             senders: ConfirmedSenders::default(),
             retention: Retention::new(&options),
             backfill: Backfill::default(),
@@ -242,6 +245,7 @@ impl<C: ClientWaiters> Node<C> {
             ReadIndexWaiter::Lessor(term) => self.lessor_unconfirmed(term),
             // Without a leader it cannot catch up, and serves local reads like any other member.
             ReadIndexWaiter::CatchUp => self.disk_state.read_ended(self.raft.leader().is_none()),
+            ReadIndexWaiter::Probe => self.contact.fail(),
         }
     }
 
@@ -363,13 +367,14 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         let expired = self.reads.take_expired(self.now);
-        if !expired.is_empty() {
+        if expired.iter().any(|reader| !matches!(reader, ReadIndexWaiter::Probe)) {
             self.counts.slow_reads += 1;
         }
         for reader in expired {
             self.fail_read(reader, RequestFailure::Timeout);
         }
 
+        self.tick_contact();
         self.tick_leases();
         self.settled_at = if self.has_timers() { None } else { Some(self.applied()) };
     }
@@ -534,6 +539,7 @@ impl<C: ClientWaiters> Node<C> {
             is_leader: self.raft.role() == Role::Leader,
             has_had_leader: self.leadership.has_had_leader(),
             service: self.service(),
+            contact: self.contact.contact(self.now, &self.options),
             is_write_stalled: self
                 .write_stall
                 .has_lasted(self.applied(), self.options.request_timeout_ticks),

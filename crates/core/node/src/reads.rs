@@ -138,6 +138,16 @@ impl<W> PendingReads<W> {
         removed.map(|read| read.waiter).collect()
     }
 
+    /// Drops the reads, at any stage, for which `stays` returns false.
+    pub(crate) fn retain(&mut self, mut stays: impl FnMut(&mut W) -> bool) {
+        self.arrived.retain_mut(|read| stays(&mut read.waiter));
+        for round in &mut self.rounds {
+            round.reads.retain_mut(|read| stays(&mut read.waiter));
+        }
+        self.rounds.retain(|round| !round.reads.is_empty());
+        self.confirmed.retain_mut(|(_, read)| stays(&mut read.waiter));
+    }
+
     /// Removes and returns all reads. Used at shutdown.
     pub(crate) fn take_all(&mut self) -> Vec<W> {
         let mut waiters = self.restart(|_| false);

@@ -16,7 +16,7 @@ use quoin_wal::EntrySpan;
 
 use crate::lessor::LeaseTime;
 use crate::service::Service;
-use crate::{LogWork, SnapshotToSend};
+use crate::{Contact, LogWork, SnapshotToSend};
 
 /// A notification or work request from the node to its environment.
 #[derive(Debug)]
@@ -130,6 +130,8 @@ pub struct NodeStatus {
     pub has_had_leader: bool,
     /// Whether this node serves, votes and leads.
     pub service: Service,
+    /// Whether this node is in touch with a quorum.
+    pub contact: Contact,
     /// True if entries have waited for a whole request timeout, and none was applied.
     pub is_write_stalled: bool,
     /// How fast the local disk completes writes.
@@ -182,6 +184,17 @@ pub trait ClientWaiters: Debug {
         false
     }
 
+    /// Returns whether the client of a write would send it to another member, after
+    /// [`RequestFailure::NeverProposed`].
+    fn is_retried(_waiter: &Self::Write) -> bool {
+        false
+    }
+
+    /// Takes the reads of such clients out of `waiter`. Also returns whether any other remains.
+    fn take_retried(_waiter: &mut Self::Read) -> (Option<Self::Read>, bool) {
+        (None, true)
+    }
+
     /// Called when a proposed write times out. The returned waiter, if any, is completed only if
     /// the entry is eventually applied.
     fn late_waiter(_id: u64, _timed_out: &Self::Write) -> Option<Self::Write> {
@@ -214,7 +227,8 @@ pub enum Completion<C: ClientWaiters> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
     /// No leader accepted the proposal before the deadline, before its client left, or before a
-    /// newer write overtook it. The write will not take effect.
+    /// newer write overtook it. The write will not take effect. A member that is out of touch also
+    /// gives reads back with this.
     NeverProposed,
     /// The deadline passed.
     Timeout,

@@ -68,7 +68,7 @@ impl<C: ClientWaiters> Node<C> {
         self.raft.set_declines_to_lead(service.to_leading.is_some() && service.to_voting.is_none());
     }
 
-    fn is_sole_voter(&self) -> bool {
+    pub(crate) fn is_sole_voter(&self) -> bool {
         self.raft.conf().voters == [self.options.id]
     }
 

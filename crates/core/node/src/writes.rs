@@ -154,15 +154,19 @@ impl<W> PendingWrites<W> {
             return Vec::new();
         }
         self.has_waited = false;
+        self.take_queued(is_abandoned)
+    }
 
-        let has_left = |id: &u64| self.waiters.get(*id).is_some_and(&is_abandoned);
-        let ids: Vec<u64> = self.proposals.ids().filter(has_left).collect();
-        let mut abandoned = Vec::new();
+    /// Drops the queued proposals whose waiters are `selected`, and returns those waiters.
+    pub(crate) fn take_queued(&mut self, selected: impl Fn(&W) -> bool) -> Vec<W> {
+        let is_selected = |id: &u64| self.waiters.get(*id).is_some_and(&selected);
+        let ids: Vec<u64> = self.proposals.ids().filter(is_selected).collect();
+        let mut taken = Vec::new();
         for id in ids {
             self.dequeue(id);
-            abandoned.extend(self.waiters.take(id));
+            taken.extend(self.waiters.take(id));
         }
-        abandoned
+        taken
     }
 
     /// Gives up on retrying the proposals in flight, because a snapshot may include them.

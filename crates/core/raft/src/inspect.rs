@@ -12,6 +12,19 @@ use crate::types::{ConfState, Entry, EntryId, Index, NodeId, Term};
 const LAG_TIMEOUTS: u32 = 2;
 
 impl Raft {
+    /// Returns true if this node has missed a heartbeat, or as the leader a quorum's responses.
+    #[must_use]
+    pub fn misses_heartbeats(&self) -> bool {
+        let ticks = self.config.heartbeat_ticks;
+        let Some(state) = self.role.leadership() else {
+            return self.leader().is_none() || self.timer.elapsed() > ticks;
+        };
+
+        let is_heard =
+            |node| state.progress().get(&node).is_some_and(|it| it.is_heard_within(ticks));
+        !self.quorum().is_majority(|node| node == self.config.id || is_heard(node))
+    }
+
     /// Returns the leader that the node knows of, or [`NodeId::NONE`].
     #[must_use]
     pub fn leader(&self) -> NodeId {

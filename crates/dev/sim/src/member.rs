@@ -166,6 +166,15 @@ impl ClientWaiters for Requests {
     fn is_abandoned(waiter: &SimWaiter) -> bool {
         waiter.has_left.load(Ordering::Relaxed)
     }
+
+    /// One request in three is from a client that tries other members.
+    fn is_retried(waiter: &SimWaiter) -> bool {
+        waiter.number.is_multiple_of(3)
+    }
+
+    fn take_retried(number: &mut u64) -> (Option<u64>, bool) {
+        if number.is_multiple_of(3) { (Some(*number), false) } else { (None, true) }
+    }
 }
 
 /// The client of a write.

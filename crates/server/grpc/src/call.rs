@@ -244,6 +244,9 @@ async fn run<T>(
     caller: Caller,
     terms: StreamTerms,
 ) -> Result<T, Status> {
+    if rpc.is_given_back() && services.must_hold(&caller) {
+        services.await_contact(&caller).await?;
+    }
     services.admit(&caller, rpc.privilege()).await?;
     handler(Arc::clone(services), message, caller, terms).await
 }

@@ -11,6 +11,7 @@
 //!   extensions `inspect` and `witness`.
 //! - Locks and elections: `lock` and `election`, built on `ownership` and `local_client`.
 //! - Protocol handling common to all RPCs: `call`.
+//! - Sending clients to other members: `out_of_touch`.
 //! - Reading requests: `messages`, `requests`, `partial_requests`.
 //! - Compression and response encoding: `compression`, `encoded`.
 //! - Metrics and logs: `observed`, `rpc_metrics`, `stats`, `slow_reads`, `audit`.
@@ -40,6 +41,7 @@ mod maintenance;
 mod messages;
 mod methods;
 pub mod observed;
+mod out_of_touch;
 mod ownership;
 pub mod partial_requests;
 pub mod preflight;
@@ -56,6 +58,7 @@ pub mod yielding;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -134,13 +137,16 @@ pub struct Caller {
     pub is_unlimited: bool,
     /// Whether the request's metadata asks `MemberAdd` for a read replica.
     pub adds_replica: bool,
+    /// The time after which a member that is out of touch gives the request back, if the client
+    /// then tries its other endpoints.
+    pub hold: Option<Duration>,
 }
 
 impl Caller {
     /// Returns this caller with the request's auth token, taken from the `token` header or, for
     /// plain HTTP clients, from `authorization` with an optional `Bearer` scheme.
     ///
-    /// Also notes whether the headers ask `MemberAdd` for a read replica.
+    /// Also notes whether the headers ask `MemberAdd` for a read replica, and come from clientv3.
     pub fn with_token_of(&self, headers: &HeaderMap) -> Self {
         let value = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
         let token = value.map(|value| {
@@ -153,7 +159,8 @@ impl Caller {
         let common_name =
             if headers.contains_key(GATEWAY) { None } else { self.common_name.clone() };
         let adds_replica = headers.contains_key(quoin_api::replica::READ_REPLICA);
-        Self { remote: self.remote, token, common_name, adds_replica, ..Self::default() }
+        let hold = out_of_touch::hold_of(headers);
+        Self { remote: self.remote, token, common_name, adds_replica, hold, ..Self::default() }
     }
 }
 

@@ -34,6 +34,7 @@ use tokio::sync::oneshot;
 
 use crate::admission::WriteDemand;
 use crate::audit::{self, SharedRecord};
+use crate::contact_cell::ContactCell;
 use crate::corruption::CorruptionState;
 use crate::hashes::CompactionHashes;
 use crate::inputs::{InputSender, PeerQueuePermit, QueuedInput};
@@ -91,6 +92,8 @@ pub struct NodeHandle {
     pub space: Arc<SpaceGauge>,
     /// Counts the times that the member has withdrawn from service or returned to it.
     pub service_changes: Changes,
+    /// Whether the member is in touch with a quorum.
+    pub contact: ContactCell,
     is_from_etcd: AtomicBool,
     /// Whether the member has started with an empty log, so that its peers supply its data.
     pub is_newcomer: AtomicBool,
@@ -224,6 +227,7 @@ impl NodeHandle {
             database_barrier: crate::DatabaseBarrier::default(),
             follower_lag: ArcSwap::default(),
             service_changes: Changes::default(),
+            contact: ContactCell::default(),
             is_from_etcd: AtomicBool::new(false),
             is_newcomer: AtomicBool::new(false),
             defragmentations: crate::Defragmentations::default(),
@@ -308,6 +312,7 @@ impl NodeHandle {
             self.service_changes.record();
             log_service(status.service);
         }
+        self.contact.publish(status.contact, status.has_had_leader);
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
         }
@@ -572,6 +577,7 @@ impl NodeHandle {
         let presence = PresenceObserver::current();
         let mut waiter = Waiter::with_callback(ProposalCallback { proposer, pending, presence });
         waiter.is_audited = proposal.is_audited;
+        waiter.is_retried = proposal.is_retried;
 
         let id = proposal.id;
         let data = proposal.data.clone();
@@ -650,11 +656,17 @@ impl NodeHandle {
     }
 
     /// Calls `then` once the published view includes every write acknowledged before this call, or
-    /// with an error if the read index cannot be confirmed.
-    pub fn linearize_then(&self, then: impl FnOnce(Result<(), Error>) + Send + 'static) {
-        let waiter = Waiter::new(move |completion: Result<(), RequestFailure>| {
+    /// with an error if the read index cannot be confirmed. A read that its client retries
+    /// elsewhere also fails once this member is out of touch.
+    pub fn linearize_then(
+        &self,
+        is_retried: bool,
+        then: impl FnOnce(Result<(), Error>) + Send + 'static,
+    ) {
+        let mut waiter = Waiter::new(move |completion: Result<(), RequestFailure>| {
             then(completion.map_err(error_of))
         });
+        waiter.is_retried = is_retried;
         self.requests.push_read(waiter);
         self.request_turn();
     }
@@ -662,7 +674,7 @@ impl NodeHandle {
     /// Waits until the published view includes every write acknowledged before this call.
     pub async fn linearize(&self) -> Result<(), Error> {
         let (sender, receiver) = oneshot::channel();
-        self.linearize_then(move |confirmed| {
+        self.linearize_then(false, move |confirmed| {
             // The client may have disconnected.
             sender.send(confirmed).ok();
         });

@@ -29,6 +29,8 @@ pub struct EncodedProposal {
     kind: Option<RequestKind>,
     /// Whether the proposing call has an audit record.
     pub is_audited: bool,
+    /// Whether the client sends the request to another member if this one gives it back.
+    pub is_retried: bool,
 }
 
 /// The outcome of a proposal. Call [`ProposalOutcome::finish`] to record its metrics and get the
@@ -119,7 +121,14 @@ impl EncodedProposal {
 
     fn encoded(id: u64, entry: &impl Message, kind: Option<RequestKind>) -> Self {
         let data = entry.encode_to_vec().into();
-        Self { id, data, demand: WriteDemand::default(), kind, is_audited: false }
+        Self {
+            id,
+            data,
+            demand: WriteDemand::default(),
+            kind,
+            is_audited: false,
+            is_retried: false,
+        }
     }
 
     /// Returns the request ID.

@@ -41,6 +41,15 @@ impl ClientWaiters for RuntimeWaiters {
         waiter.is_abandoned()
     }
 
+    fn is_retried(waiter: &Self::Write) -> bool {
+        waiter.is_retried
+    }
+
+    fn take_retried(readers: &mut ReadWaiters) -> (Option<ReadWaiters>, bool) {
+        let retried: Vec<_> = readers.0.extract_if(.., |waiter| waiter.is_retried).collect();
+        ((!retried.is_empty()).then_some(ReadWaiters(retried)), !readers.0.is_empty())
+    }
+
     /// Returns a waiter for the case that a timed-out write is still applied, or `None` if neither
     /// the audit log nor the handler needs that outcome.
     fn late_waiter(id: u64, timed_out: &Self::Write) -> Option<Self::Write> {
@@ -94,6 +103,8 @@ pub struct Waiter<T> {
     pub(crate) ticket: AdmissionTicket,
     /// Whether the audit log needs the write's outcome even after a timeout.
     pub(crate) is_audited: bool,
+    /// Whether the client sends the request to another member if this one gives it back.
+    pub(crate) is_retried: bool,
 }
 
 /// Linearizable reads that share one read index request.
@@ -114,6 +125,7 @@ impl<T> Waiter<T> {
             queue,
             ticket: AdmissionTicket::default(),
             is_audited: false,
+            is_retried: false,
         }
     }
 

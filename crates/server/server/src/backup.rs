@@ -98,7 +98,7 @@ impl LocalBackupSource {
         }
 
         let (sender, receiver) = mpsc::sync_channel(1);
-        member.linearize_then(move |confirmed| {
+        member.linearize_then(false, move |confirmed| {
             sender.send(confirmed.is_ok()).ok();
         });
         receiver.recv_timeout(CONFIRM_TIMEOUT).unwrap_or(false)

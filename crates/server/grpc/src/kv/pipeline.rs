@@ -22,7 +22,7 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_runtime::{NodeHandle, ProposalOutcome, Proposer};
 use quoin_store::{
     RequestUser, View, check_delete, check_put, check_range, check_range_stream, check_txn,
-    is_txn_readonly,
+    is_txn_readonly, is_txn_serializable,
 };
 use tokio::sync::oneshot;
 
@@ -69,9 +69,11 @@ impl Submission {
     /// Hands the request to the consensus thread, which resumes `responder` exactly once.
     pub fn submit(self, member: &NodeHandle, responder: impl Responder) {
         match self.0 {
-            Submitted::Read(read) => member.linearize_then(move |confirmed| {
-                responder.resume(move |services| read.execute(services, confirmed).into());
-            }),
+            Submitted::Read(read) => {
+                member.linearize_then(read.caller.hold.is_some(), move |confirmed| {
+                    responder.resume(move |services| read.execute(services, confirmed).into());
+                })
+            }
             Submitted::Write(write) => {
                 let proposal = write.proposal.clone();
                 member.propose_then(&proposal, ProposedWrite { write, responder });
@@ -138,7 +140,8 @@ pub(crate) async fn execute(
     request: Request,
     caller: Caller,
 ) -> KvResult {
-    finish(services, admit(services, request, caller)).await
+    // That RPC may have written already, so it must not be given back.
+    finish(services, admit(services, request, Caller { hold: None, ..caller })).await
 }
 
 /// Runs a request through its remaining stages.
@@ -164,7 +167,8 @@ pub fn start(services: &Arc<Services>, request: Request, mut caller: Caller) -> 
     admit(services, request, caller)
 }
 
-/// Stage 1: validates the request as etcd does, and waits until this member knows its token.
+/// Stage 1: validates the request as etcd does, and waits until this member is in touch and knows
+/// its token.
 fn admit(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
     let mut stats = RpcStats::begin_kv(&caller, &request);
     if let Err(error) = validate(&services.member, &request) {
@@ -172,14 +176,27 @@ fn admit(services: &Arc<Services>, request: Request, caller: Caller) -> KvStep {
         return KvStep::Done(stats.reject(services, request, error));
     }
 
-    if services.waits_for_token(&caller) {
+    let is_held = services.must_hold(&caller) && needs_quorum(&request);
+    if is_held || services.waits_for_token(&caller) {
         let services = Arc::clone(services);
         return KvStep::Wait(Box::pin(async move {
+            if is_held && let Err(error) = services.await_contact(&caller).await {
+                stats.audit.identify(&services, &caller);
+                return stats.reject(&services, request, error);
+            }
             services.await_token(&caller).await;
             finish(&services, enforce_limits(&services, stats, request, caller)).await
         }));
     }
     enforce_limits(services, stats, request, caller)
+}
+
+fn needs_quorum(request: &Request) -> bool {
+    match request {
+        Request::RequestRange(range) => !range.serializable,
+        Request::RequestTxn(txn) => !is_txn_readonly(txn) || !is_txn_serializable(txn),
+        Request::RequestPut(_) | Request::RequestDeleteRange(_) => true,
+    }
 }
 
 /// Runs etcd's request checks. A restricted member is a learner that is not a read replica.
@@ -296,6 +313,7 @@ fn propose(
 ) -> KvStep {
     let mut proposal = services.member.kv_proposal(request, user, caller.remote);
     proposal.is_audited = stats.audit.is_open();
+    proposal.is_retried = caller.hold.is_some();
     let write = KvWrite { stats, proposal, cost };
     match services.member.check_size(&write.proposal) {
         Ok(()) => KvStep::Submit(Submission(Submitted::Write(write))),

@@ -1,0 +1,128 @@
+//! Notices that a member is out of touch with its cluster, and gives back the requests that their
+//! clients would send elsewhere.
+//!
+//! Heartbeats can pass a link that loses entries, so the member *probes* with a read index of its
+//! own. The probe succeeds once the index is confirmed, and the member has the entries up to it or
+//! receives further ones. It need not have applied them: a busy member is in touch.
+//!
+//! Invariants:
+//! - A write that Raft has accepted is never given back.
+//! - Time is counted in ticks, which a paused or starved member does not make up for.
+
+use quoin_raft::Index;
+
+use crate::leases::ReadIndexWaiter;
+use crate::node::Node;
+use crate::{ClientWaiters, Completion, NodeOptions, RequestFailure};
+
+/// A probe may take this many heartbeats, plus twice its usual time.
+const PATIENCE_HEARTBEATS: u64 = 3;
+/// Most elections and handovers are over within this many election timeouts.
+const STRANDED_TIMEOUTS: u64 = 2;
+
+/// Whether a member can complete the requests that need a quorum.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Contact {
+    /// No probe is overdue.
+    #[default]
+    InTouch,
+    /// A probe is overdue. Clients should send their requests to another member.
+    OutOfTouch,
+    /// That has lasted for longer than an election. Clients should move their streams, too.
+    Stranded,
+}
+
+/// The probes of one node.
+#[derive(Debug, Default)]
+pub(crate) struct ContactProbes {
+    /// The first probe since the last successful one.
+    unanswered: Option<ContactProbe>,
+    /// Whether a probe is among the pending reads.
+    is_pending: bool,
+    succeeded_at: u64,
+    /// The ticks that the last two probes have taken. The shorter time counts as usual, because an
+    /// outage prolongs one.
+    took: [u64; 2],
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ContactProbe {
+    started_at: u64,
+    /// The commit index at that time.
+    commit: Index,
+}
+
+impl ContactProbes {
+    pub(crate) fn contact(&self, now: u64, options: &NodeOptions) -> Contact {
+        let Some(probe) = self.unanswered else { return Contact::InTouch };
+        let usual = self.took[0].min(self.took[1]).min(options.request_timeout_ticks);
+        let patience = PATIENCE_HEARTBEATS * u64::from(options.heartbeat_ticks) + 2 * usual;
+        let stranded_ticks = STRANDED_TIMEOUTS * u64::from(options.election_ticks);
+
+        match (now - probe.started_at).checked_sub(patience) {
+            None => Contact::InTouch,
+            Some(overdue) if overdue < stranded_ticks => Contact::OutOfTouch,
+            Some(_) => Contact::Stranded,
+        }
+    }
+
+    /// Returns true if a probe that is confirmed at `index` succeeds with this `commit` index.
+    pub(crate) fn is_met(&self, index: Index, commit: Index) -> bool {
+        commit >= index || self.unanswered.is_some_and(|probe| commit > probe.commit)
+    }
+
+    pub(crate) fn succeed(&mut self, now: u64) {
+        let probe = self.unanswered.take().expect("a probe was pending");
+        self.took = [self.took[1], now - probe.started_at];
+        self.succeeded_at = now;
+        self.is_pending = false;
+    }
+
+    /// Records that the probe was dropped. The next tick repeats it.
+    pub(crate) fn fail(&mut self) {
+        self.is_pending = false;
+    }
+}
+
+impl<C: ClientWaiters> Node<C> {
+    /// Starts a probe if one is due, and gives requests back while the member is out of touch.
+    pub(crate) fn tick_contact(&mut self) {
+        if self.contact.contact(self.now, &self.options) != Contact::InTouch {
+            self.give_back();
+        }
+
+        if self.is_probe_due() {
+            let probe = ContactProbe { started_at: self.now, commit: self.raft.commit() };
+            self.contact.unanswered.get_or_insert(probe);
+            self.contact.is_pending = true;
+            self.push_read(ReadIndexWaiter::Probe);
+        }
+    }
+
+    /// An idle member probes once per election timeout, for its watchers.
+    fn is_probe_due(&self) -> bool {
+        if self.contact.is_pending {
+            return false;
+        }
+
+        let idle_ticks = self.now - self.contact.succeeded_at;
+        let is_in_doubt = self.writes.waiting() > 0
+            || self.reads.len() > 0
+            || self.raft.misses_heartbeats()
+            || idle_ticks >= u64::from(self.options.election_ticks);
+        self.contact.unanswered.is_some() || (is_in_doubt && !self.is_sole_voter())
+    }
+
+    fn give_back(&mut self) {
+        let writes = self.writes.take_queued(C::is_retried);
+        self.fail_unproposed(writes);
+
+        self.reads.retain(|reader| {
+            let ReadIndexWaiter::Client(waiter) = reader else { return true };
+            let (retried, has_rest) = C::take_retried(waiter);
+            let failure = Err(RequestFailure::NeverProposed);
+            self.completions.extend(retried.map(|it| Completion::Read(it, failure)));
+            has_rest
+        });
+    }
+}
