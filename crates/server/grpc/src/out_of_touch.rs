@@ -7,6 +7,9 @@
 //! first, for so long that a client with one endpoint does not use up its attempts before its
 //! deadline. A held request continues at the first contact.
 //!
+//! A *stranded* member also closes the watch streams, and the keep-alive streams whose renewal is
+//! overdue. clientv3 opens them again at its next endpoint.
+//!
 //! Invariant: a request is given back only before anything is proposed for it.
 
 use std::time::Duration;
@@ -15,6 +18,7 @@ use http::HeaderMap;
 use http::header::USER_AGENT;
 use quoin_api::error::Error;
 use quoin_runtime::Contact;
+use tonic::Status;
 
 use crate::{Caller, Services, call};
 
@@ -33,6 +37,20 @@ pub(crate) fn hold_of(headers: &HeaderMap) -> Option<Duration> {
 
     let timeout = call::deadline(headers).ok()?.unwrap_or(Duration::MAX);
     Some((timeout / HOLD_DIVISOR).clamp(HOLD_MIN, HOLD_MAX))
+}
+
+/// Returns the status that makes clientv3 open a stream again. "No leader" would instead close the
+/// application's channel.
+pub(crate) fn resume_elsewhere() -> Status {
+    Status::unavailable("etcdserver: this member is out of touch with its cluster")
+}
+
+impl Caller {
+    /// Returns true if the client is known to open a stream again without a quorum. With a
+    /// password, it would first have to log in.
+    pub(crate) fn resumes_streams(&self) -> bool {
+        self.hold.is_some() && self.token.is_none()
+    }
 }
 
 impl Services {

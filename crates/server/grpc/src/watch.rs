@@ -61,15 +61,15 @@ where
     let shard = &services.watch;
     let RpcOptions { deadline, encoding } = terms;
     let requires_leader = requires_leader(request.headers());
-    let id = match shard.open(requires_leader) {
+    let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+    let caller = caller.with_token_of(request.headers());
+    let id = match shard.open(requires_leader, caller.resumes_streams()) {
         Ok(id) => id,
         Err(status) => return status_response(status),
     };
 
     let period = shard.progress_period();
     let connection = request.extensions().get::<Arc<ConnectionBudget>>().cloned();
-    let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
-    let caller = caller.with_token_of(request.headers());
     let token_wait: Option<TokenWait> = if services.waits_for_token(&caller) {
         let services = Arc::clone(services);
         let caller = caller.clone();

@@ -288,6 +288,7 @@ impl WatchHub {
             let watcher = &mut self.watchers[slot as usize];
             assert!(watcher.next <= last, "no event is sent twice");
             watcher.next = next_main(last);
+            watcher.resumes_at = watcher.next;
             watcher.is_idle = false;
             rest = others;
         }

@@ -231,6 +231,7 @@ impl WatchHub {
         let watcher = &mut self.watchers[slot as usize];
         assert!(watcher.next <= large.revision, "no event is sent twice");
         watcher.next = next_main(large.revision);
+        watcher.resumes_at = watcher.next;
         watcher.is_idle = false;
 
         let id = watcher.stream;

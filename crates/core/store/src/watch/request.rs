@@ -161,6 +161,7 @@ impl WatchHub {
             id: watch_id,
             keys,
             next: if start == 0 { revision.saturating_add(1) } else { start },
+            resumes_at: start,
             last_due: 0,
             is_lagging,
             is_idle: true,

@@ -175,6 +175,32 @@ impl WatchHub {
         }
     }
 
+    /// Queues a progress notification for each watcher that its client would resume from an older
+    /// revision, which may be compacted. Returns false if a watcher still lacks events or has to
+    /// wait for capacity.
+    pub fn prepare_to_resume(&mut self, id: WatchStreamId) -> bool {
+        if self.is_behind(id) || self.published < self.newest().revision() {
+            return false;
+        }
+
+        let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
+        for state in states {
+            let IdState::Active(slot) = state else { continue };
+            if self.watchers[slot as usize].resumes_at > self.published {
+                continue;
+            }
+            if !self.has_capacity(id) {
+                return false;
+            }
+
+            let watcher = &mut self.watchers[slot as usize];
+            watcher.resumes_at = self.published.saturating_add(1);
+            let response = WatchResponse { watch_id: watcher.id, ..WatchResponse::default() };
+            self.send_control(id, self.published, response);
+        }
+        true
+    }
+
     /// Responds to the outstanding progress requests of all streams that are current.
     pub(super) fn send_waiting_progress(&mut self) {
         let waiting: Vec<WatchStreamId> = self.progress_waiting.iter().copied().collect();

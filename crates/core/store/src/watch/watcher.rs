@@ -16,6 +16,8 @@ pub(super) struct WatcherState {
     /// The lowest revision that may still be sent to this watcher. For a current watcher, this can
     /// lag behind the published revision.
     pub(super) next: i64,
+    /// The revision from which its client would resume it. Zero if that is unknown.
+    pub(super) resumes_at: i64,
     /// The last revision that burst detection counted for this watcher in its stream's
     /// `due_responses`.
     pub(super) last_due: i64,

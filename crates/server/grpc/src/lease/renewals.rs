@@ -8,7 +8,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, Stream};
@@ -18,10 +18,11 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use quoin_node::{LeaseCall, RequestFailure};
 use quoin_peer::LeaseRequest;
-use quoin_runtime::{NodeHandle, error_of};
+use quoin_runtime::{Contact, NodeHandle, error_of};
 use tonic::{Code, Status};
 
 use crate::audit::RpcAudit;
+use crate::out_of_touch::resume_elsewhere;
 use crate::preflight::LEADERLESS_MAX;
 use crate::requests::RequestStream;
 use crate::{Caller, Reply, Services};
@@ -33,14 +34,16 @@ const RENEWALS_PER_STREAM: usize = 64;
 /// its renewal.
 const STOP_DELAY: Duration = Duration::from_millis(100);
 
+/// A stranded member looks for an overdue renewal this many times per election timeout.
+const OVERDUE_CHECKS: u32 = 10;
+
 /// The response stream of one `LeaseKeepAlive` RPC.
 pub(crate) struct Renewals<B> {
     /// `None` once the client has closed its side of the stream or the request body has failed.
     requests: Option<RequestStream<B, LeaseKeepAliveRequest>>,
     queue: Arc<RenewalQueue>,
-    /// Completes when the member has had no leader for too long. Set only if the client requires a
-    /// leader.
-    leader_lost: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Completes with the final status when the member cannot renew leases for this client.
+    failed: Pin<Box<dyn Future<Output = Status> + Send>>,
     /// Completes when a stopping member closes the stream.
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
@@ -58,6 +61,8 @@ struct RenewalSlots {
     first: u64,
     /// One slot per renewal, in request order; `None` while the renewal is in flight.
     slots: VecDeque<Option<Reply<LeaseKeepAliveResponse>>>,
+    /// Since when the stream has waited for the renewal at the front, if it does.
+    waits_since: Option<Instant>,
     /// The waker of the stream, while it waits for a response.
     stream: Option<Waker>,
 }
@@ -74,18 +79,18 @@ where
         caller: Caller,
     ) -> Self {
         let election = services.config.election();
-        let member = Arc::clone(&services.member);
-        let leader_lost =
-            if needs_leader { Some(leader_lost(member, election).fuse().boxed()) } else { None };
-
-        let services = Arc::clone(services);
         let state = Mutex::default();
-        Self {
-            requests: Some(requests),
-            queue: Arc::new(RenewalQueue { services, caller, state }),
-            leader_lost,
-            stopped: std::future::pending().boxed(),
-        }
+        let queue = Arc::new(RenewalQueue { services: Arc::clone(services), caller, state });
+
+        // A stream that requires a leader would be rejected if it came back to this member.
+        let failed = if needs_leader {
+            leader_lost(Arc::clone(&services.member), election).fuse().boxed()
+        } else if queue.caller.resumes_streams() {
+            overdue(Arc::clone(&queue), election).fuse().boxed()
+        } else {
+            std::future::pending().boxed()
+        };
+        Self { requests: Some(requests), queue, failed, stopped: std::future::pending().boxed() }
     }
 
     /// Closes the stream soon after the member starts to shut down, instead of draining it.
@@ -129,10 +134,8 @@ where
     type Item = Reply<LeaseKeepAliveResponse>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(leader_lost) = &mut self.leader_lost
-            && leader_lost.as_mut().poll(context).is_ready()
-        {
-            return Poll::Ready(Some(Err(Error::NoLeader.into())));
+        if let Poll::Ready(status) = self.failed.as_mut().poll(context) {
+            return Poll::Ready(Some(Err(status)));
         }
 
         self.take_requests(context);
@@ -144,6 +147,7 @@ where
             Some(Some(result)) => {
                 state.slots.pop_front();
                 state.first += 1;
+                state.waits_since = None;
                 Poll::Ready(Some(result))
             }
             None if this.requests.is_none() => Poll::Ready(None),
@@ -153,7 +157,10 @@ where
                 this.requests = None;
                 Poll::Ready(Some(Err(Error::Stopped.into())))
             }
-            Some(None) | None => {
+            front @ (Some(None) | None) => {
+                if front.is_some() {
+                    state.waits_since.get_or_insert_with(Instant::now);
+                }
                 state.stream = Some(context.waker().clone());
                 Poll::Pending
             }
@@ -236,10 +243,23 @@ impl RenewalQueue {
 }
 
 /// Completes once this member has had no leader for `LEADERLESS_MAX` consecutive election timeouts.
-async fn leader_lost(member: Arc<NodeHandle>, election: Duration) {
+async fn leader_lost(member: Arc<NodeHandle>, election: Duration) -> Status {
     let mut leaderless = 0;
     while leaderless < LEADERLESS_MAX {
         tokio::time::sleep(election).await;
         leaderless = if member.leader() == 0 { leaderless + 1 } else { 0 };
+    }
+    Error::NoLeader.into()
+}
+
+/// Completes once this member is stranded, and a renewal has waited for an election timeout.
+/// Renewals have their own connections to the leader, which may still work.
+async fn overdue(queue: Arc<RenewalQueue>, election: Duration) -> Status {
+    loop {
+        queue.services.member.contact.until(|contact| contact == Contact::Stranded).await;
+        if queue.state.lock().waits_since.is_some_and(|since| since.elapsed() >= election) {
+            return resume_elsewhere();
+        }
+        tokio::time::sleep(election / OVERDUE_CHECKS).await;
     }
 }

@@ -46,7 +46,7 @@ impl InternalWatch {
         targets: &[WatchTarget<'_>],
         requires_leader: bool,
     ) -> Reply<Self> {
-        let id = shard.open(requires_leader)?;
+        let id = shard.open(requires_leader, false)?;
         let changes = Self { shard: Arc::clone(shard), id, buffered: BytesMut::new() };
 
         for WatchTarget { key, end, from, deletions_only } in targets {

@@ -13,7 +13,7 @@ use std::hash::{BuildHasher as _, Hasher as _};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{FairMutex, Mutex};
@@ -21,11 +21,12 @@ use quoin_api::error::Error;
 use quoin_api::etcdserverpb::WatchRequest;
 use quoin_config::Config;
 use quoin_log as log;
-use quoin_runtime::{NodeHandle, ViewNotifier};
+use quoin_runtime::{Contact, NodeHandle, ViewNotifier};
 use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchRejection, WatchStats, WatchStreamId};
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
+use crate::out_of_touch::resume_elsewhere;
 use crate::preflight::{LEADERLESS_MAX, withdrawn};
 
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
@@ -36,6 +37,10 @@ const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_secs(600);
 pub const PROGRESS_PERIOD_MIN: Duration = Duration::from_millis(100);
 /// The slices of catch-up that run between two polls for I/O, which a request may wait for.
 const CATCH_UP_TURNS_PER_POLL: usize = 4;
+/// A stranded member closes the streams that come back to it after pauses that grow from this
+/// fraction of an election timeout to this many timeouts.
+const MOVE_PAUSE_DIVISOR: u32 = 4;
+const MOVE_PAUSE_TIMEOUTS: u32 = 8;
 /// The error message for the streams of a hub that panicked.
 const HUB_FAILED: &str = "etcdserver: watch failed, retry";
 
@@ -63,6 +68,8 @@ struct ShardState {
     registered: BTreeMap<StreamId, ShardStream>,
     /// The streams waiting to run one slice of catch-up, in order and without duplicates.
     catch_up_queue: VecDeque<StreamId>,
+    /// Whether the streams that require a leader have been closed for the lack of one.
+    is_leaderless: bool,
     is_stopped: bool,
 }
 
@@ -78,6 +85,10 @@ pub(super) struct StreamId {
 struct ShardStream {
     waker: Option<Waker>,
     requires_leader: bool,
+    /// Whether its client would resume it at another member.
+    is_movable: bool,
+    /// Whether it closes once its client could resume it without a loss.
+    must_move: bool,
     catch_up: CatchUpTurn,
     /// The stream's final status, once the shard has terminated it.
     final_status: Option<Status>,
@@ -124,6 +135,7 @@ impl WatchShard {
                 generation: 0,
                 registered: BTreeMap::new(),
                 catch_up_queue: VecDeque::new(),
+                is_leaderless: false,
                 is_stopped: false,
             }),
         }
@@ -180,6 +192,7 @@ impl WatchShard {
             never = self.grant_catch_up_turns() => never,
             never = self.end_streams_without_leader() => never,
             never = self.end_streams_on_withdrawal() => never,
+            never = self.move_streams_while_stranded() => never,
             _ = stopped.changed() => {}
         }
 
@@ -196,8 +209,11 @@ impl WatchShard {
         loop {
             poller.next(leaderless > 0).await;
             leaderless = if self.member.leader() == 0 { leaderless + 1 } else { 0 };
-            if leaderless == LEADERLESS_MAX {
-                self.streams.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
+
+            let mut streams = self.streams.lock();
+            streams.is_leaderless = leaderless >= LEADERLESS_MAX;
+            if streams.is_leaderless {
+                streams.end(&Error::NoLeader.into(), |stream| stream.requires_leader);
             }
         }
     }
@@ -208,6 +224,25 @@ impl WatchShard {
         loop {
             self.member.next_withdrawal().await;
             self.streams.lock().end(&withdrawn(), |_| true);
+        }
+    }
+
+    /// Makes clients resume their streams elsewhere while the member is stranded. Round robin may
+    /// bring a stream back, and a client with one endpoint has no choice.
+    async fn move_streams_while_stranded(&self) -> ! {
+        let contact = &self.member.contact;
+        let pause_min = self.election_timeout / MOVE_PAUSE_DIVISOR;
+        let pause_max = self.election_timeout * MOVE_PAUSE_TIMEOUTS;
+        loop {
+            contact.until(|contact| contact == Contact::Stranded).await;
+            let since = Instant::now();
+            while contact.get() == Contact::Stranded {
+                self.streams.lock().set_must_move(true);
+                let pause = (since.elapsed() / 2).clamp(pause_min, pause_max);
+                let is_back = contact.until(|contact| contact != Contact::Stranded);
+                tokio::time::timeout(pause, is_back).await.ok();
+            }
+            self.streams.lock().set_must_move(false);
         }
     }
 
@@ -248,14 +283,18 @@ impl WatchShard {
         }
     }
 
-    /// Opens a stream. Fails if the member is shutting down or withdrawn.
-    pub(super) fn open(&self, requires_leader: bool) -> Result<StreamId, Status> {
+    /// Opens a stream. Fails if the member is shutting down or withdrawn, or has closed the streams
+    /// that require a leader as this one does.
+    pub(super) fn open(&self, requires_leader: bool, is_movable: bool) -> Result<StreamId, Status> {
         let opened = self.with_hub(|streams| {
             if streams.is_stopped {
                 return Err(Status::from(Error::Stopped));
             }
             if self.member.is_withdrawn() {
                 return Err(withdrawn());
+            }
+            if requires_leader && streams.is_leaderless && self.member.lacks_leader() {
+                return Err(Error::NoLeader.into());
             }
 
             // Activate the notifier before loading the view, so that no later view is missed.
@@ -265,6 +304,8 @@ impl WatchShard {
             let registered = ShardStream {
                 waker: None,
                 requires_leader,
+                is_movable,
+                must_move: false,
                 catch_up: CatchUpTurn::Unqueued,
                 final_status: None,
             };
@@ -344,6 +385,10 @@ impl WatchShard {
         let taken = self.on_stream(id, |streams, stream| {
             if let Some(bytes) = streams.hub.take(stream) {
                 return (Some(bytes), false);
+            }
+
+            if streams.registered[&id].must_move && streams.hub.prepare_to_resume(stream) {
+                return (streams.take_or_move(id), false);
             }
 
             let turn = &mut streams.registered.get_mut(&id).expect("the stream is open").catch_up;
@@ -440,6 +485,24 @@ impl ShardState {
             stream.wake();
         }
         count > 0
+    }
+
+    /// Sets whether the movable streams close, and wakes them.
+    fn set_must_move(&mut self, must_move: bool) {
+        for stream in self.registered.values_mut().filter(|stream| stream.is_movable) {
+            stream.must_move = must_move;
+            stream.wake();
+        }
+    }
+
+    /// Returns the next queued bytes of a stream that must move, or terminates it after the last.
+    fn take_or_move(&mut self, id: StreamId) -> Option<Bytes> {
+        let bytes = self.hub.take(id.stream);
+        if bytes.is_none() {
+            let stream = self.registered.get_mut(&id).expect("the stream is open");
+            stream.final_status.get_or_insert_with(resume_elsewhere);
+        }
+        bytes
     }
 
     /// Terminates all streams and replaces the hub with an empty one.
