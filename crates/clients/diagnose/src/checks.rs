@@ -10,6 +10,7 @@ mod health;
 mod held_version;
 mod histories;
 mod kept;
+mod links;
 mod load;
 mod members;
 mod migration;
@@ -26,7 +27,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 38] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 39] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -56,6 +57,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         times::clocks,
         times::certificates,
         load::disks,
+        links::broken,
         load::networks,
         load::limits,
         migration::limits,

@@ -94,20 +94,22 @@ kind_table! {
     LargeValue => Warning Detail [];
     /// WAL syncs are slow.
     SlowDisk => Warning Detail [];
+    /// Two members that run have no connection to each other.
+    BrokenLink => Warning Detail [CertificateExpired];
     /// The network between members has high latency or packet loss.
     SlowNetwork => Warning Detail [];
     /// A member is close to a limit on connections, open files or requests.
     LimitNear => Warning Detail [];
     /// A voter responds, but could not take part in a failover.
-    VoterImpaired => Warning Health [DiskFull, SlowDisk, SlowNetwork];
+    VoterImpaired => Warning Health [DiskFull, SlowDisk, BrokenLink, SlowNetwork];
     /// A learner or a read replica responds, but cannot store entries or reach the leader.
-    LearnerImpaired => Warning Health [DiskFull, SlowDisk, SlowNetwork];
+    LearnerImpaired => Warning Health [DiskFull, SlowDisk, BrokenLink, SlowNetwork];
     /// A voter cannot use the witness.
     WitnessUnusable => Warning Health [];
     /// Too many members are down for the cluster to accept writes.
     QuorumLost => Critical Health [CertificateExpired, MemberDown, MemberNotStarted, VoterImpaired];
     /// Some members have no leader.
-    NoLeader => Critical Health [HistoryConflict, MemberDown, SlowDisk, SlowNetwork];
+    NoLeader => Critical Health [HistoryConflict, MemberDown, SlowDisk, BrokenLink, SlowNetwork];
     /// One more member failure would lose the quorum.
     NoRedundancy => Warning Health
         [CertificateExpired, MemberDown, MemberNotStarted, VoterImpaired];
@@ -117,19 +119,20 @@ kind_table! {
     /// Autopilot cannot make a necessary change.
     AutopilotWaiting => Warning Detail [MemberDown, LearnerImpaired, QuorumLost, NoLeader];
     /// The leader changes frequently.
-    LeaderChanges => Warning Detail [HistoryConflict, MemberDown, SlowDisk, SlowNetwork];
+    LeaderChanges => Warning Detail
+        [HistoryConflict, MemberDown, SlowDisk, BrokenLink, SlowNetwork];
     /// A member's applied index is far behind the others.
-    MemberLagging => Warning Detail [SlowDisk, SlowNetwork];
+    MemberLagging => Warning Detail [SlowDisk, BrokenLink, SlowNetwork];
     /// Many revisions have accumulated since the last compaction.
     LongHistory => Warning Detail [];
     /// There are more leases than keys, which suggests that clients leak leases.
     ForgottenLeases => Warning Detail [];
     /// Requests are slow.
     SlowRequests => Warning Detail
-        [HotPrefix, LargeValue, SlowDisk, SlowNetwork, QuorumLost, NoLeader];
+        [HotPrefix, LargeValue, SlowDisk, BrokenLink, SlowNetwork, QuorumLost, NoLeader];
     /// Requests are failing.
     FailingRequests => Warning Detail
-        [NoSpace, SlowDisk, SlowNetwork, LimitNear, QuorumLost, NoLeader];
+        [NoSpace, SlowDisk, BrokenLink, SlowNetwork, LimitNear, QuorumLost, NoLeader];
     /// Continuous backups are enabled, but the latest one is too old or missing.
     BackupStale => Warning Detail [DiskFull, QuorumLost, NoLeader];
     /// A TLS certificate expires within days.

@@ -592,6 +592,17 @@ fn unexplained_stalled_reads_indicate_packet_loss() {
 }
 
 #[test]
+fn broken_link_is_named_and_not_called_slow() {
+    let page = "etcd_network_active_peers{Local=\"2\",Remote=\"1\"} 1\n\
+        etcd_network_active_peers{Local=\"2\",Remote=\"3\"} 0\n\
+        etcd_network_peer_round_trip_time_seconds_bucket{To=\"3\",le=\"0.1024\"} 5\n\
+        etcd_network_peer_round_trip_time_seconds_bucket{To=\"3\",le=\"+Inf\"} 9\n";
+    let text = check(|it| it.members[1].metrics = metrics(page), &[FindingKind::BrokenLink]);
+    assert_eq!(text.findings()[0].why.len(), 1, "{text}");
+    assert!(text.to_string().contains("m2 and m3 have no connection"), "{text}");
+}
+
+#[test]
 fn slow_networks_are_reported() {
     check(|it| it.members[1].round_trips_ms = vec![80.0; 10], &[FindingKind::SlowNetwork]);
     // Equal latency to all members means that the client is distant.

@@ -1,6 +1,7 @@
 //! Checks for slow disks, slow networks, overload, and slow or failing requests.
 
 use super::histories::has_conflict;
+use super::links::is_broken;
 use crate::metrics::{LatencyCounts, label};
 use crate::shell::shell_quote;
 use crate::{Finding, FindingKind, Observed, ObservedMember, ObservedStatus, ScrapedMetrics};
@@ -108,7 +109,8 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
     let members: Vec<&ObservedMember> = observed.responding().map(|(member, _)| member).collect();
 
     for member in &members {
-        for peer in &members {
+        // Probes and reads that fail on a broken link are no sign of a slow one.
+        for peer in members.iter().filter(|peer| !is_broken(member, peer)) {
             let wanted = format!("To=\"{:x}\"", peer.id);
             let slow = member.metrics.slow(PEER_ROUND_TRIPS, &wanted, PEER_ROUND_TRIP_S);
             if slow.share(PEER_ROUND_TRIPS_MIN) >= PEER_SHARE {
@@ -124,7 +126,7 @@ pub(super) fn networks(observed: &Observed) -> Vec<Finding> {
             why.push(seen);
         }
 
-        if !has_conflict(observed) {
+        if !has_conflict(observed) && !members.iter().any(|peer| is_broken(member, peer)) {
             why.extend(partitioned(member, &members).or_else(|| stalled_reads(member, &members)));
         }
     }
