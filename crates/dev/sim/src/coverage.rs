@@ -40,6 +40,10 @@ marks! {
     SiteLostUnsynced,
     /// The same in a run of forks.
     ForkLostUnsynced,
+    /// A leader handed over to a voter that reaches more voters.
+    LeaderOutreached,
+    /// A member that was out of touch gave a read back.
+    ReadGivenBack,
     /// A member crashed during recovery.
     CrashInRecovery,
     /// A member crashed while it read values for a snapshot or a checker.

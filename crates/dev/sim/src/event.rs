@@ -61,6 +61,10 @@ pub(crate) enum SimEvent {
     Start {
         member: usize,
     },
+    /// Links break for the rest of the run.
+    BreakLinks,
+    /// The cluster has had time to adapt to them.
+    LinksSettled,
     /// Fault injection stops and active faults are cleared.
     Heal,
     /// The simulator checks whether the cluster has recovered.

@@ -20,6 +20,8 @@ pub enum RunKind {
     Witness,
     /// Those faults, on disks that fill up.
     FiniteDisk,
+    /// No fault but links that stay broken or keep flapping.
+    Links,
     /// Operator actions, after each of which all members have one history.
     Operator,
     /// Operator actions that leave several histories side by side. It always has three members.
@@ -31,6 +33,7 @@ impl RunKind {
     pub const FLAGS: &[(&str, Self)] = &[
         ("--witness", Self::Witness),
         ("--finite-disk", Self::FiniteDisk),
+        ("--links", Self::Links),
         ("--operator", Self::Operator),
         ("--forks", Self::Forks),
     ];
@@ -43,6 +46,7 @@ impl RunKind {
         match self {
             Self::Witness => plan.with_witness(),
             Self::FiniteDisk => plan.with_finite_disk(),
+            Self::Links => plan.with_broken_links(),
             Self::Faults if seed % FILE_EDITS_PERIOD == 1 => plan.with_file_edits(),
             Self::Faults | Self::Operator | Self::Forks => plan,
         }
@@ -59,6 +63,7 @@ impl RunKind {
             Self::Faults | Self::Forks => &[3],
             Self::Witness => &[2, 2, 2, 4, 2, 3, 2, 4],
             Self::FiniteDisk => &[3, 1, 3, 2, 3, 1, 3, 5],
+            Self::Links => &[3, 5, 5],
             Self::Operator => &[1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 1, 3, 2, 5],
         };
         sizes[usize::try_from(seed % sizes.len() as u64).expect("the remainder is small")]

@@ -17,7 +17,7 @@ const USAGE: &str = "usage: quoin-sim [KIND] --seed N [--members M] [--trace] [-
        quoin-sim [KIND] [--seeds] A..B [--members M] [--twice]
        quoin-sim --planted SEEDS [--sabotage NAME]
        quoin-sim --autopilot A..B
-KIND is --witness, --finite-disk, --operator or --forks";
+KIND is --witness, --finite-disk, --links, --operator or --forks";
 
 /// Maximum number of failures to minimize. Minimizing a bug that many seeds hit would take hours.
 const MINIMIZED_MAX: usize = 3;

@@ -275,6 +275,21 @@ impl Plan {
         self
     }
 
+    /// Replaces all faults with links that stay broken. Clients move on quickly.
+    pub(crate) fn with_broken_links(mut self) -> Self {
+        self.kind = RunKind::Links;
+        self.duration = 35 * SECOND;
+        self.faults = FaultPlan::default();
+        self.limits.pre_vote = true;
+        self.network = NetworkPlan { lost: 0, broken: 0, late: 0, ..self.network };
+        self.disk.file_fails = 0;
+
+        self.load.clients = 4;
+        self.load.think_time = 100 * MS;
+        self.load.request_timeout = self.load.request_timeout.min(SECOND);
+        self
+    }
+
     /// Gives the cluster a witness.
     pub(crate) fn with_witness(mut self) -> Self {
         self.faults.witness = Some(self.duration / 20);

@@ -208,6 +208,12 @@ sabotages! {
     DatabaseAheadOfLog,
     /// The WAL records a checkpoint before that file has its entries.
     RecordAheadOfDatabase,
+    /// A follower asks for the leadership whenever it gets a pre-vote request, without a poll.
+    PreVoteMovesLeader,
+    /// A follower never reports its reach.
+    ReachUnreported,
+    /// A leader that receives nothing does not step down.
+    DeafLeaderStays,
 }
 
 /// The pattern of the bugs that are planted in runs of forks.
@@ -302,6 +308,9 @@ impl Sabotage {
             Self::DatabaseAheadOfLog => slow_down_finite_disks(plan),
             Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
+            Self::PreVoteMovesLeader | Self::ReachUnreported | Self::DeafLeaderStays => {
+                *plan = plan.clone().with_broken_links();
+            }
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk

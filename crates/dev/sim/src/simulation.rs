@@ -12,6 +12,7 @@
 //! - `edits`: changes to the files of running members.
 //! - `forgery`: messages that no quoin member would send.
 //! - `hung_disk`: checks that a leader with a hung disk steps down.
+//! - `links`: links that stay broken, and the checks on the leadership meanwhile.
 //! - `space`: finite disks, their neighbors, and the checks on their use.
 //! - `full_disks`: members that lack disk space, and the check that writes continue.
 //! - `membership`: membership changes.
@@ -40,6 +41,7 @@ mod healing;
 mod hung_disk;
 mod import;
 mod kept;
+mod links;
 mod membership;
 mod misdirected;
 mod planted;
@@ -73,6 +75,7 @@ use crate::check::{CheckResult, Violation, catch_violation};
 use crate::coverage::Coverage;
 use crate::event::{FaultKind, ProcessEvent, SimEvent, WitnessEvent};
 use crate::history::HistoryChecker;
+use crate::kind::RunKind;
 use crate::member::{SimInput, SimMachine};
 use crate::network::Network;
 use crate::plan::{Plan, SharedSettings};
@@ -252,6 +255,7 @@ pub struct Simulation {
     /// Set once fault injection has stopped.
     healing: Option<HealingPhase>,
     drill: Drill,
+    links: links::BrokenLinks,
     is_healthy: bool,
 }
 
@@ -296,6 +300,7 @@ impl Simulation {
             script: Vec::new(),
             healing: None,
             drill: Drill::default(),
+            links: links::BrokenLinks::default(),
             is_healthy: false,
             rng,
             faults,
@@ -351,6 +356,10 @@ impl Simulation {
         }
         if self.plan.has_finite_disk() {
             self.queue.push(0, SimEvent::Space);
+        }
+        if self.plan.kind == RunKind::Links {
+            self.queue.push(links::BREAK_AT, SimEvent::BreakLinks);
+            self.queue.push(self.plan.duration - links::SETTLED, SimEvent::LinksSettled);
         }
         self.queue.push(self.plan.duration, SimEvent::Heal);
     }
@@ -417,7 +426,15 @@ impl Simulation {
                 Ok(())
             }
             SimEvent::Start { member } => self.start(member),
-            SimEvent::Heal => self.heal(),
+            SimEvent::BreakLinks => {
+                self.break_links();
+                Ok(())
+            }
+            SimEvent::LinksSettled => {
+                self.start_settled_time();
+                Ok(())
+            }
+            SimEvent::Heal => self.check_links().and_then(|()| self.heal()),
             SimEvent::Probe => self.probe(),
             SimEvent::Space => self.share_disks(),
             SimEvent::Witness(event) => {
@@ -555,6 +572,8 @@ fn target_member(event: &SimEvent) -> Option<usize> {
         | SimEvent::Resume { .. }
         | SimEvent::Start { .. }
         | SimEvent::Witness(_)
+        | SimEvent::BreakLinks
+        | SimEvent::LinksSettled
         | SimEvent::Heal
         | SimEvent::Space
         | SimEvent::Probe => None,

@@ -400,6 +400,9 @@ impl Simulation {
             (ClientRequest::Read(_) | ClientRequest::Members, RequestFailure::LeaderChanged) => {
                 return Err(format!("read {number} failed instead of being retried").into());
             }
+            (ClientRequest::Read(_), RequestFailure::NeverProposed) => {
+                self.coverage.hit(Mark::ReadGivenBack)
+            }
             (ClientRequest::Lease(_), RequestFailure::NotLeader) => {
                 self.coverage.hit(Mark::LeaseOnFollower)
             }

@@ -101,7 +101,7 @@ impl Simulation {
 
     /// Returns whether some members model etcd or an older release, as in a quarter of the
     /// runs. Proposals to such a leader have no fence.
-    fn has_old_members(&self) -> bool {
+    pub(super) fn has_old_members(&self) -> bool {
         self.seed % 4 == 3
     }
 
@@ -443,6 +443,9 @@ impl<'a> Environment for SimEnvironment<'a> {
     fn log_notices(&mut self, notices: &[Notice]) {
         if notices.iter().any(|notice| matches!(notice, Notice::LeaderDown { .. })) {
             self.simulation.coverage.hit(Mark::LeaderReportedDown);
+        }
+        if notices.iter().any(|notice| matches!(notice, Notice::Outreached { .. })) {
+            self.simulation.coverage.hit(Mark::LeaderOutreached);
         }
     }
 

@@ -362,7 +362,7 @@ impl Simulation {
     }
 }
 
-fn pairs(members: usize) -> impl Iterator<Item = (usize, usize)> {
+pub(super) fn pairs(members: usize) -> impl Iterator<Item = (usize, usize)> {
     let pairs = (0..members).flat_map(move |from| (0..members).map(move |to| (from, to)));
     pairs.filter(|(from, to)| from != to)
 }

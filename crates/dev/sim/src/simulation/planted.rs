@@ -24,6 +24,7 @@ use super::forgery::NON_MEMBER;
 use super::{SimEvent, Simulation, counting_reads, data_dir};
 use crate::check::shadow::ShadowLog;
 use crate::check::{CheckResult, Violation};
+use crate::member::SimInput;
 use crate::queue::MS;
 use crate::sabotage::Sabotage;
 use crate::store_files::{self, KEY_FILE};
@@ -93,10 +94,28 @@ impl Simulation {
                     *body = Body::AppendResponse { index, reject: None };
                 }
             }
+            (Sabotage::PreVoteMovesLeader, body @ Body::PreVote { .. })
+                if raft.role() == Role::Follower && !raft.leader().is_none() =>
+            {
+                *term = raft.term();
+                *body = Body::TransferLeader { transferee: process.id() };
+            }
+            (Sabotage::ReachUnreported, Body::HeartbeatResponse { reach, .. }) => *reach = 0,
             (Sabotage::FenceIgnored, Body::Propose { .. }) => *term = Term::ZERO,
             (_, _) => {}
         }
         message
+    }
+
+    /// With the `DeafLeaderStays` bug, responds to a heartbeat as it is sent.
+    pub(super) fn plant_heartbeat_response(&mut self, from: usize, message: &Message) {
+        if self.has_bug(Sabotage::DeafLeaderStays) && matches!(message.body, Body::Heartbeat { .. })
+        {
+            let (context, receipt) = (Bytes::new(), Index::ZERO);
+            let body = Body::HeartbeatResponse { context, lacks_space: false, receipt, reach: 0 };
+            let response = Message { to: message.from, from: message.to, term: message.term, body };
+            self.schedule_in_process(from, MS, SimInput::Message(response).into());
+        }
     }
 
     /// With the `MinorityConfirmsRead` bug, responds to a read index request as it is delivered.

@@ -29,6 +29,7 @@ impl Simulation {
                 format!("a message for {}, which is not a member", message.to)
             });
         };
+        self.plant_heartbeat_response(from, &message);
         let mut message = self.plant_in_feed(from, message);
         self.drop_unknown_receipt(&mut message);
         let kind = kind_of(&message.body);

@@ -145,6 +145,20 @@ fn bugs_in_the_handling_of_edited_files_are_found_by_their_symptoms() {
 }
 
 #[test]
+fn bugs_on_broken_links_are_found_by_their_symptoms() {
+    use Sabotage::{DeafLeaderStays, PreVoteMovesLeader, ReachUnreported};
+    let bugs = [
+        (PreVoteMovesLeader, 1, "the leadership does not settle"),
+        (ReachUnreported, 0, "a member is stranded"),
+        (DeafLeaderStays, 0, "a connected quorum commits nothing"),
+    ];
+    check_symptoms(
+        |it| matches!(it, PreVoteMovesLeader | ReachUnreported | DeafLeaderStays),
+        &bugs,
+    );
+}
+
+#[test]
 fn write_that_ends_inside_a_sector_is_found_by_its_symptom() {
     let bugs = [(Sabotage::LogWrittenInPieces, 11, "leaves a log that etcd rejects")];
     check_symptoms(|it| it == Sabotage::LogWrittenInPieces, &bugs);

@@ -15,6 +15,7 @@ const SAMPLE: &[(RunKind, u64, u64)] = &[
     (RunKind::Forks, 100, 6),
     (RunKind::Witness, 100, 30),
     (RunKind::FiniteDisk, 60, 6),
+    (RunKind::Links, 40, 4),
 ];
 
 #[test]
