@@ -11,6 +11,7 @@ mod health;
 mod histories;
 mod learners;
 mod members;
+mod network;
 mod outage;
 mod random_changes;
 mod replicas;

@@ -1,5 +1,6 @@
 //! Limits, overload and memory.
 
+mod bursts;
 mod client_limits;
 mod connections;
 mod memory_limit;

@@ -309,7 +309,8 @@ impl Windows {
                 for [high, low, value @ ..] in frame.payload.as_chunks::<6>().0 {
                     let value = u32::from_be_bytes(*value);
                     if u16::from_be_bytes([*high, *low]) == INITIAL_WINDOW {
-                        let more = i64::from(value) - self.initial;
+                        // This client does not let itself be slowed down.
+                        let more = (i64::from(value) - self.initial).max(0);
                         self.initial += more;
                         self.streams.values_mut().for_each(|window| *window += more);
                     }

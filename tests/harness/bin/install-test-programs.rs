@@ -11,7 +11,7 @@ fn main() {
     programs::etcd_3_5();
     programs::h2spec();
     install::from_pypi("clients/python");
-    for package in ["./failover", "./keys", "./observe", "./once"] {
+    for package in ["./failover", "./keys", "./network", "./observe", "./once"] {
         install::go_program("clients/go", package);
     }
     // Go builds this tool on first use. With `-n`, it does not run it.

@@ -32,7 +32,7 @@ fn lead(members: &str, size: usize, duration_ms: u64) -> String {
 /// `f` learner with a full disk, `r` replica, `e` etcd voter. An upper-case member is down, and `W`
 /// has come back blank. `+` is a new node, and `=` one with the name of member 2.
 /// `h` is a voter with a hung disk, and `q` one that retires. `s` is a voter and `t` a replica that
-/// is connected, but whose probe times out.
+/// is connected, but whose probe times out. `c` has a priority, but cannot reach member 2.
 fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> String {
     let seat = |(id, letter): (u64, char)| {
         let role = match letter.to_ascii_lowercase() {
@@ -69,6 +69,11 @@ fn lead_round(pilot: &mut Pilot, members: &str, size: usize, now_ms: u64) -> Str
                 let mut state = state.clone();
                 state.evidence.is_disk_stalled = true;
                 report(profile, NodeState::Member(state))
+            }
+            'c' => {
+                let mut state = state.clone();
+                state.evidence.unreachable = vec![2];
+                report(Profile { priority: 1, ..profile }, NodeState::Member(state))
             }
             'q' => {
                 report(Profile { is_retiring: true, ..profile }, NodeState::Member(state.clone()))
@@ -127,6 +132,7 @@ fn leader_takes_one_safe_step() {
         ("vvVl", 5, GRACE_MS, "remove n3"),
         ("vpp", 1, stable, "transfer leadership to n2"),
         ("vvel", 5, stable, "n3 does not respond as an autopilot"),
+        ("vvc", 0, GRACE_MS, ""),
         ("vvp", 0, soon, ""),
         ("vvp", 0, stable, "transfer leadership to n3 (3): its leader priority is 1"),
     ] {

@@ -72,12 +72,12 @@ fn read_joins_only_rounds_started_after_it() {
     let first = reads.start_round(5).expect("a read waits");
     reads.push(50, "late");
     reads.confirm(&first, Index(3));
-    assert_eq!(reads.take_ready(Index(2)), Vec::<&str>::new());
-    assert_eq!(reads.take_ready(Index(3)), ["early"]);
+    assert_eq!(reads.take_ready(|index, _| index <= Index(2)), Vec::<&str>::new());
+    assert_eq!(reads.take_ready(|index, _| index <= Index(3)), ["early"]);
     let second = reads.start_round(5).expect("the late read waits");
     assert_ne!(first, second);
     reads.confirm(&second, Index(3));
-    assert_eq!(reads.take_ready(Index(3)), ["late"]);
+    assert_eq!(reads.take_ready(|index, _| index <= Index(3)), ["late"]);
 }
 
 /// etcd served stale reads after a pause (etcd issue 20418): a retried read index request reused
@@ -90,12 +90,12 @@ fn retry_has_a_new_context() {
     let retry = reads.retry_rounds(5, 10).expect("the round is late");
     assert_ne!(first, retry);
     reads.confirm(&retry, Index(2));
-    assert_eq!(reads.take_ready(Index(9)), ["read"]);
+    assert_eq!(reads.take_ready(|index, _| index <= Index(9)), ["read"]);
 
     reads.push(50, "later");
     reads.start_round(15).expect("a read waits");
     reads.confirm(&first, Index(1));
-    assert_eq!(reads.take_ready(Index(9)), Vec::<&str>::new());
+    assert_eq!(reads.take_ready(|index, _| index <= Index(9)), Vec::<&str>::new());
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn confirmation_with_unknown_context_is_ignored() {
     reads.start_round(5).expect("a read waits");
     reads.confirm(b"short", Index(1));
     reads.confirm(&8_u64.to_be_bytes(), Index(1));
-    assert_eq!(reads.take_ready(Index(9)), Vec::<&str>::new());
+    assert_eq!(reads.take_ready(|index, _| index <= Index(9)), Vec::<&str>::new());
 }
 
 fn bodies() -> Vec<Body> {

@@ -4,9 +4,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use super::*;
-use crate::{ClientWaiters, LeaderLink};
+use crate::{ClientWaiters, Contact, LeaderLink};
 
 const NONE: [u64; 0] = [];
+/// The clients of the writes from this ID on would try another member.
+const RETRIED: u64 = 100;
 
 #[derive(Debug)]
 enum Clients {}
@@ -21,6 +23,10 @@ impl ClientWaiters for Clients {
     fn is_abandoned((_, has_left): &Self::Write) -> bool {
         has_left.get()
     }
+
+    fn is_retried((id, _): &Self::Write) -> bool {
+        *id >= RETRIED
+    }
 }
 
 /// Member 1, which follows member 2.
@@ -28,6 +34,8 @@ struct Follower {
     node: Node<Clients>,
     /// The IDs of the writes that failed without effect.
     dropped: Vec<u64>,
+    /// The context of the last read index request.
+    asked: Option<Bytes>,
 }
 
 impl Follower {
@@ -36,7 +44,7 @@ impl Follower {
         let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
         let dir = DataDir::new(Path::new("/data"));
         let node = start_with(&fs, &dir).expect("an empty directory can be bootstrapped").node;
-        let mut follower = Self { node, dropped: Vec::new() };
+        let mut follower = Self { node, dropped: Vec::new(), asked: None };
         follower.node.set_leader_link(LeaderLink::Extended);
         follower.commit(2, Bytes::new());
         assert_eq!(follower.forwarded(), NONE);
@@ -65,6 +73,21 @@ impl Follower {
         self.receive(term, append);
     }
 
+    /// Passes `ticks` with heartbeats, and confirms each read index at `index`, if there is one.
+    fn contact_after(&mut self, ticks: u32, index: Option<Index>) -> Contact {
+        for _ in 0..ticks {
+            let (commit, context, full_voter) = (Index::ZERO, Bytes::new(), NodeId::NONE);
+            self.receive(2, Body::Heartbeat { commit, context, full_voter });
+            self.node.tick();
+            self.forwarded();
+            if let Some((index, context)) = index.zip(self.asked.clone()) {
+                self.receive(2, Body::ReadIndexResponse { index, context });
+                self.forwarded();
+            }
+        }
+        self.node.status().contact
+    }
+
     /// Runs the node until it is idle, and returns the IDs of the writes that it forwards.
     fn forwarded(&mut self) -> Vec<u64> {
         let mut ids = Vec::new();
@@ -74,6 +97,9 @@ impl Follower {
                 self.node.persisted(ready);
             }
             for message in turn.messages {
+                if let Body::ReadIndex { context } = &message.body {
+                    self.asked = Some(context.clone());
+                }
                 if let Body::Propose { entries } = message.body {
                     let decode = |it: Proposal| InternalRaftRequest::decode(it.data).unwrap().id;
                     ids.extend(entries.into_iter().map(decode));
@@ -156,4 +182,39 @@ fn lost_write_is_not_retried_after_a_newer_write_was_applied() {
     follower.commit(3, Bytes::new());
     assert_eq!(follower.forwarded(), [1]);
     assert_eq!(follower.dropped, [2]);
+}
+
+/// Large packets are lost, so the follower gets heartbeats and confirmations, but no entries.
+#[test]
+fn follower_is_out_of_touch_until_entries_arrive() {
+    let mut follower = Follower::start();
+    let timeout = follower.node.options().election_ticks;
+    let commit = follower.node.raft().commit();
+    assert_eq!(follower.contact_after(5 * timeout, Some(commit)), Contact::InTouch);
+
+    let ahead = Some(commit + 100);
+    assert_eq!(follower.contact_after(timeout + 4, ahead), Contact::OutOfTouch);
+    assert_eq!(follower.contact_after(2 * timeout, ahead), Contact::Stranded);
+
+    follower.commit(2, Bytes::new());
+    follower.forwarded();
+    assert_eq!(follower.node.status().contact, Contact::InTouch, "catching up is contact");
+}
+
+#[test]
+fn only_unproposed_writes_of_clients_that_retry_are_given_back() {
+    let mut follower = Follower::start();
+    follower.write(RETRIED);
+    assert_eq!(follower.forwarded(), [RETRIED]);
+    follower.node.set_leader_link(LeaderLink::Down);
+    follower.write(1);
+    follower.write(RETRIED + 1);
+
+    assert_eq!(follower.contact_after(2, None), Contact::InTouch);
+    assert_eq!(follower.dropped, NONE);
+    assert_eq!(follower.contact_after(3, None), Contact::OutOfTouch);
+    assert_eq!(follower.dropped, [RETRIED + 1]);
+
+    follower.node.set_leader_link(LeaderLink::Extended);
+    assert_eq!(follower.forwarded(), [1]);
 }
