@@ -6,6 +6,7 @@ use quoin_tests::busy_cpu::BusyCpu;
 use quoin_tests::hung_disk::HungDisk;
 use quoin_tests::managed::Goal;
 use quoin_tests::programs::is_upstream;
+use rustix::process::Signal;
 
 use super::run::Run;
 use super::schedule::{Event, MEMBERS, Step};
@@ -61,7 +62,13 @@ impl Run {
                 run.stage.expect_unhealthy(member)
             }),
             Event::FullDisk => self.fill_disk(member),
-            Event::SlowDisk | Event::HungDisk | Event::BusyCpu => {
+            Event::BrokenLink
+            | Event::PacketLoss
+            | Event::LargePacketsLost
+            | Event::Frozen
+            | Event::SlowDisk
+            | Event::HungDisk
+            | Event::BusyCpu => {
                 self.during(event, member, |run| {
                     run.endure(FAULT);
                     Ok(())
@@ -89,9 +96,19 @@ impl Run {
                 self.applications.start_job("import", &IMPORT_MB.to_string());
                 meanwhile(self)
             }
-            Event::CutOff => {
-                let _firewall = self.stage.cut_off(member);
+            Event::CutOff | Event::PacketLoss | Event::LargePacketsLost => {
+                let _firewall = self.stage.drop_peer_packets(member, lost_packets(event));
                 meanwhile(self)
+            }
+            Event::BrokenLink => {
+                let _firewall = self.stage.break_link(member, self.stage.next(member));
+                meanwhile(self)
+            }
+            Event::Frozen => {
+                self.stage.cluster.server(member).signal(Signal::STOP);
+                let goal = meanwhile(self);
+                self.stage.cluster.server(member).signal(Signal::CONT);
+                goal
             }
             Event::SlowDisk => {
                 let _disk = HungDisk::under(pid, SLOW_SYNC);
@@ -166,5 +183,14 @@ impl Run {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the nftables expression for the peer packets that `event` drops.
+fn lost_packets(event: Event) -> &'static str {
+    match event {
+        Event::PacketLoss => "numgen random mod 100 < 30",
+        Event::LargePacketsLost => "meta length > 1400",
+        _ => "",
     }
 }

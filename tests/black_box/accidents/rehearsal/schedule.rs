@@ -25,6 +25,10 @@ pub(super) enum Event {
     KilledLeader,
     RestartOfAll,
     CutOff,
+    BrokenLink,
+    PacketLoss,
+    LargePacketsLost,
+    Frozen,
     SlowDisk,
     HungDisk,
     FullDisk,
@@ -50,7 +54,7 @@ pub(super) struct Step {
 }
 
 impl Event {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 19] = [
         Migration,
         Upgrade,
         RollingRestart,
@@ -62,6 +66,10 @@ impl Event {
         KilledLeader,
         RestartOfAll,
         CutOff,
+        BrokenLink,
+        PacketLoss,
+        LargePacketsLost,
+        Frozen,
         SlowDisk,
         HungDisk,
         FullDisk,
@@ -146,7 +154,11 @@ fn cast(event: Event, during: Option<Event>, rng: &mut Rng) -> Step {
     }
 
     let member = *rng.pick(&candidates);
-    let leader = if event == KilledLeader { member } else { *rng.pick(&members) };
+    let leader = match event {
+        KilledLeader => member,
+        BrokenLink => (member + 1) % MEMBERS,
+        _ => *rng.pick(&members),
+    };
     Step { event, during, member, leader }
 }
 

@@ -238,15 +238,33 @@ impl Stage {
         }
     }
 
-    /// Drops the packets between a member and its peers. Clients still reach it.
-    pub(super) fn cut_off(&self, at: usize) -> Firewall {
+    /// Drops the packets between a member and its peers that match `filter`. Clients still reach it.
+    pub(super) fn drop_peer_packets(&self, at: usize, filter: &str) -> Firewall {
         assert!(self.is_enabled[at], "the member runs");
         // The kernel would report a drop on output to the sender.
-        let mark =
-            |port| format!("meta skgid {} tcp {port} 2380 meta mark set 1", FIRST_GROUP + at);
-        let output = format!("{}; {}", mark("sport"), mark("dport"));
-        let input = format!("meta mark 1 drop; ip daddr {} tcp dport 2380 drop", address(at));
+        let mark = |socket: String| format!("{socket} meta mark set 1");
+        let own = format!("meta skgid {} tcp", FIRST_GROUP + at);
+        let sockets = [
+            format!("{own} sport 2380"),
+            format!("{own} dport 2380"),
+            format!("ip daddr {} tcp dport 2380", address(at)),
+        ];
+        let output = sockets.map(mark).join("; ");
+        // A peer's responses to this member are those of the connections that it has opened.
+        let output = format!("{output}; meta mark 1 ct mark set 1; ct mark 1 meta mark set 1");
+        let input = format!("meta mark 1 {filter} drop");
         Firewall::raise("cut", &[("output", &output), ("input", &input)])
+    }
+
+    /// Drops the packets between two members.
+    pub(super) fn break_link(&self, one: usize, other: usize) -> Firewall {
+        // Without the packets of its dialer, a connection stalls in both directions.
+        let mark = |(from, to): (usize, usize)| {
+            let group = FIRST_GROUP + from;
+            format!("meta skgid {group} ip daddr {} tcp dport 2380 meta mark set 1", address(to))
+        };
+        let output = [(one, other), (other, one)].map(mark).join("; ");
+        Firewall::raise("cut", &[("output", &output), ("input", "meta mark 1 drop")])
     }
 
     /// Returns where a snapshot goes. That of a large store would not fit on the disk.
