@@ -19,7 +19,7 @@ fn start(label: &str) -> (Cluster, [usize; 3]) {
 }
 
 /// Starts a client whose streams are on the first of `members`, and compacts the revision at which
-/// its watches began.
+/// its watches start.
 fn connect(cluster: &Cluster, members: &[usize]) -> GoClient {
     let urls: Vec<_> = members.iter().map(|at| cluster.members[*at].client_url.clone()).collect();
     let mut client = GoClient::start("network", &urls);
@@ -86,7 +86,7 @@ fn client_leaves_a_member_that_is_cut_off() {
     });
 }
 
-/// The member closes the streams and gives the requests back, but the client can only return.
+/// The member closes the streams and returns the requests, but the client can only come back.
 #[test]
 fn client_with_one_endpoint_loses_nothing_without_a_quorum() {
     isolated(|| {
@@ -99,12 +99,15 @@ fn client_with_one_endpoint_loses_nothing_without_a_quorum() {
         wait::until("the member is stranded", || cluster.log(follower).contains(STRANDED));
 
         let url = cluster.members[follower].client_url.clone();
-        let started =
-            |method| page(&url).value("grpc_server_started_total", &[("grpc_method", method)]);
-        let puts = started("Put");
+        let started = |service, method| {
+            let labels = [("grpc_service", service), ("grpc_method", method)];
+            page(&url).value("grpc_server_started_total", &labels)
+        };
+        let puts = || started("etcdserverpb.KV", "Put");
+        let earlier_puts = puts();
         let response = client.run_with("requests", || {
-            wait::until("the put returns", || started("Put") >= puts + 2.0);
-            wait::until("the watches return", || started("Watch") >= 3.0);
+            wait::until("the put returns", || puts() >= earlier_puts + 2.0);
+            wait::until("the watches return", || started("etcdserverpb.Watch", "Watch") >= 3.0);
             signal(&mut cluster, rustix::process::Signal::CONT);
         });
 

@@ -276,14 +276,15 @@ impl Rpc {
         matches!(self.row().idempotence, Idempotence::Write)
     }
 
-    /// Returns true if a member that is out of touch gives the RPC back before it starts. These are
-    /// the unary RPCs of applications that always need a quorum.
-    pub const fn is_given_back(self) -> bool {
+    /// Returns true for the unary RPCs of applications that always need a quorum. The KV pipeline
+    /// decides for its own.
+    pub const fn needs_quorum(self) -> bool {
         matches!(
             self,
             Self::Compact
                 | Self::LeaseGrant
                 | Self::LeaseRevoke
+                | Self::Authenticate
                 | Self::Campaign
                 | Self::Proclaim
                 | Self::Leader

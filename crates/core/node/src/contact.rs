@@ -1,4 +1,4 @@
-//! Notices that a member is out of touch with its cluster, and gives back the requests that their
+//! Notices that a member is out of touch with its cluster, and returns the requests that their
 //! clients would send elsewhere.
 //!
 //! Heartbeats can pass a link that loses entries, so the member *probes* with a read index of its
@@ -6,10 +6,12 @@
 //! receives further ones. It need not have applied them: a busy member is in touch.
 //!
 //! Invariants:
-//! - A write that Raft has accepted is never given back.
+//! - A write that Raft has accepted is never returned.
+//! - A member counts as in touch if no other could serve its clients: if the voters to which it was
+//!   connected at its last contact are no quorum without it. Their endpoints may be dead hosts.
 //! - Time is counted in ticks, which a paused or starved member does not make up for.
 
-use quoin_raft::Index;
+use quoin_raft::{Index, NodeId};
 
 use crate::leases::ReadIndexWaiter;
 use crate::node::Node;
@@ -26,9 +28,9 @@ pub enum Contact {
     /// No probe is overdue.
     #[default]
     InTouch,
-    /// A probe is overdue. Clients should send their requests to another member.
+    /// A probe is overdue, as it also is during an election. New writes could be lost.
     OutOfTouch,
-    /// That has lasted for longer than an election. Clients should move their streams, too.
+    /// That has lasted for longer than an election. Clients should go to another member.
     Stranded,
 }
 
@@ -40,6 +42,10 @@ pub(crate) struct ContactProbes {
     /// Whether a probe is among the pending reads.
     is_pending: bool,
     succeeded_at: u64,
+    /// Whether the connected voters are a quorum without this member, and whether they were at the
+    /// last successful probe.
+    has_alternative: bool,
+    had_alternative: bool,
     /// The ticks that the last two probes have taken. The shorter time counts as usual, because an
     /// outage prolongs one.
     took: [u64; 2],
@@ -54,7 +60,10 @@ struct ContactProbe {
 
 impl ContactProbes {
     pub(crate) fn contact(&self, now: u64, options: &NodeOptions) -> Contact {
-        let Some(probe) = self.unanswered else { return Contact::InTouch };
+        let Some(probe) = self.unanswered.filter(|_| self.had_alternative) else {
+            return Contact::InTouch;
+        };
+
         let usual = self.took[0].min(self.took[1]).min(options.request_timeout_ticks);
         let patience = PATIENCE_HEARTBEATS * u64::from(options.heartbeat_ticks) + 2 * usual;
         let stranded_ticks = STRANDED_TIMEOUTS * u64::from(options.election_ticks);
@@ -75,6 +84,7 @@ impl ContactProbes {
         let probe = self.unanswered.take().expect("a probe was pending");
         self.took = [self.took[1], now - probe.started_at];
         self.succeeded_at = now;
+        self.had_alternative = self.has_alternative;
         self.is_pending = false;
     }
 
@@ -85,10 +95,15 @@ impl ContactProbes {
 }
 
 impl<C: ClientWaiters> Node<C> {
-    /// Starts a probe if one is due, and gives requests back while the member is out of touch.
+    /// Records the voters to which the transport has a connection.
+    pub(crate) fn set_connected(&mut self, voters: &[NodeId]) {
+        self.contact.has_alternative = self.raft.could_do_without(|id| voters.contains(&id));
+    }
+
+    /// Starts a probe if one is due, and returns requests while the member is stranded.
     pub(crate) fn tick_contact(&mut self) {
-        if self.contact.contact(self.now, &self.options) != Contact::InTouch {
-            self.give_back();
+        if self.contact.contact(self.now, &self.options) == Contact::Stranded {
+            self.return_requests();
         }
 
         if self.is_probe_due() {
@@ -113,7 +128,7 @@ impl<C: ClientWaiters> Node<C> {
         self.contact.unanswered.is_some() || (is_in_doubt && !self.is_sole_voter())
     }
 
-    fn give_back(&mut self) {
+    fn return_requests(&mut self) {
         let writes = self.writes.take_queued(C::is_retried);
         self.fail_unproposed(writes);
 

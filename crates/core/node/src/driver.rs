@@ -139,7 +139,12 @@ pub trait Environment {
     /// Returns the state of the transport's connection to the remote `leader`.
     fn leader_link(&mut self, leader: NodeId) -> LeaderLink;
 
-    /// Returns the function that tells whether the next turn has time for another entry.
+    /// Returns whether the transport has recently received anything from `peer`.
+    fn is_connected(&mut self, _peer: NodeId) -> bool {
+        true
+    }
+
+    /// Returns the function that decides whether the next turn has time for another entry.
     fn apply_budget(&mut self) -> impl FnMut() -> bool + use<Self> {
         || true
     }
@@ -217,6 +222,12 @@ pub fn handle_input<E: Environment>(
     environment: &mut E,
     input: NodeInput<E::Clients>,
 ) -> Result<(), E::StopReason> {
+    if matches!(input, NodeInput::Tick) {
+        let mut voters = environment.node().raft().conf().voters.clone();
+        voters.retain(|voter| environment.is_connected(*voter));
+        environment.node().set_connected(&voters);
+    }
+
     match dispatch(environment.node(), input) {
         Ok(()) => {}
         Err(StepError::UnknownSender(sender)) => environment.verify_sender(sender),

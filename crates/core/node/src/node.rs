@@ -663,7 +663,7 @@ impl<C: ClientWaiters> Node<C> {
             let committed = self.consensus_turn(&mut turn);
             self.unwritten.write_started(turn.log.ready);
 
-            // A leader first tells the followers of new commits. If an entry takes longer than an
+            // A leader first sends the new commit index. If an entry takes longer than an
             // election timeout, they are then busy with it as well, and do not miss the heartbeats.
             let is_announcing = self.unapplied.is_empty()
                 && self.raft.role() == Role::Leader

@@ -227,8 +227,8 @@ pub enum Completion<C: ClientWaiters> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
     /// No leader accepted the proposal before the deadline, before its client left, or before a
-    /// newer write overtook it. The write will not take effect. A member that is out of touch also
-    /// gives reads back with this.
+    /// newer write overtook it. The write will not take effect. A stranded member also returns
+    /// reads with this.
     NeverProposed,
     /// The deadline passed.
     Timeout,

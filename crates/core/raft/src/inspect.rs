@@ -12,6 +12,12 @@ use crate::types::{ConfState, Entry, EntryId, Index, NodeId, Term};
 const LAG_TIMEOUTS: u32 = 2;
 
 impl Raft {
+    /// Returns true if the other voters for which `is_included` holds could elect a leader.
+    #[must_use]
+    pub fn could_do_without(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
+        self.quorum().could_elect(|voter| voter != self.config.id && is_included(voter))
+    }
+
     /// Returns true if this node has missed a heartbeat, or as the leader a quorum's responses.
     #[must_use]
     pub fn misses_heartbeats(&self) -> bool {

@@ -42,8 +42,8 @@ marks! {
     ForkLostUnsynced,
     /// A leader handed over to a voter that reaches more voters.
     LeaderOutreached,
-    /// A member that was out of touch gave a read back.
-    ReadGivenBack,
+    /// A stranded member returned a read to its client.
+    ReadReturned,
     /// A member crashed during recovery.
     CrashInRecovery,
     /// A member crashed while it read values for a snapshot or a checker.

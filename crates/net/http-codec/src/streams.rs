@@ -33,6 +33,8 @@ pub(crate) struct StreamState {
     pub(crate) received_bytes: u64,
     /// Whether the stream has got back the window that `uploads` takes from all streams.
     pub(crate) is_widened: bool,
+    /// Whether its response may take any time, so that no upload must wait for it.
+    pub(crate) may_block: bool,
     /// Body bytes still expected, if the request has a `content-length`.
     pub(crate) remaining_length: Option<u64>,
     /// Whether the client has sent END_STREAM.
@@ -69,6 +71,7 @@ impl StreamState {
             unreturned: 0,
             received_bytes: 0,
             is_widened: false,
+            may_block: false,
             remaining_length,
             is_request_complete: false,
             is_head_only: false,

@@ -122,7 +122,10 @@ where
     let preflight = preflight.map_err(|status| (StatusCode::OK, status));
     let options = match preflight.and_then(|()| check(&request)) {
         Ok(options) => options,
-        Err((code, status)) => {
+        Err((code, mut status)) => {
+            if rpc == Some(Rpc::LeaseKeepAlive) {
+                status = services.renewal_rejection(request.headers(), status);
+            }
             let mut response = status_response(status);
             *response.status_mut() = code;
             let rejection = ready(counted, response);
@@ -244,9 +247,7 @@ async fn run<T>(
     caller: Caller,
     terms: StreamTerms,
 ) -> Result<T, Status> {
-    if rpc.is_given_back() && services.must_hold(&caller) {
-        services.await_contact(&caller).await?;
-    }
+    services.hold_rpc(&caller, rpc).await?;
     services.admit(&caller, rpc.privilege()).await?;
     handler(Arc::clone(services), message, caller, terms).await
 }

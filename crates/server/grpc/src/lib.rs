@@ -137,8 +137,8 @@ pub struct Caller {
     pub is_unlimited: bool,
     /// Whether the request's metadata asks `MemberAdd` for a read replica.
     pub adds_replica: bool,
-    /// The time after which a member that is out of touch gives the request back, if the client
-    /// then tries its other endpoints.
+    /// The time after which a stranded member returns the request, if the client then tries its
+    /// other endpoints.
     pub hold: Option<Duration>,
 }
 

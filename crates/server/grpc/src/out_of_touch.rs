@@ -3,30 +3,38 @@
 //! clientv3 repeats any unary RPC at its next endpoint after `DeadlineExceeded`, up to 100 times.
 //! No other library is known to, so their requests wait as on etcd.
 //!
-//! The member cannot tell whether a client has another endpoint. It therefore *holds* a request
-//! first, for so long that a client with one endpoint does not use up its attempts before its
-//! deadline. A held request continues at the first contact.
+//! While the member is out of touch, it *holds* a request instead of proposing it into a broken
+//! link, and continues at the first contact. It returns the request only once it is stranded:
+//! during an election, the next endpoint may be the dead leader's.
 //!
-//! A *stranded* member also closes the watch streams, and the keep-alive streams whose renewal is
+//! The member cannot know whether a client has another endpoint. It therefore holds each attempt
+//! for so long that a client with one endpoint does not use them up before its deadline.
+//!
+//! A stranded member also closes the watch streams, and the keep-alive streams whose renewal is
 //! overdue. clientv3 opens them again at its next endpoint.
 //!
-//! Invariant: a request is given back only before anything is proposed for it.
+//! Invariant: a request is returned only before anything is proposed for it.
 
 use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use quoin_api::error::Error;
+use quoin_api::rpc::Rpc;
 use quoin_runtime::Contact;
 use tonic::Status;
 
 use crate::{Caller, Services, call};
 
 /// A request is held for this fraction of the time to its deadline, within these bounds. The upper
-/// one is the default request timeout, after which etcd gives back a write without a leader.
+/// one is the default request timeout, after which etcd returns a write without a leader.
 const HOLD_DIVISOR: u32 = 25;
 const HOLD_MIN: Duration = Duration::from_millis(250);
 const HOLD_MAX: Duration = Duration::from_secs(7);
+
+/// etcd closes a stream that requires a leader about this many election timeouts after this member
+/// would be stranded.
+const LEADER_GRACE_TIMEOUTS: u32 = 2;
 
 /// Returns for how long a request is held, or `None` if it is not from clientv3.
 pub(crate) fn hold_of(headers: &HeaderMap) -> Option<Duration> {
@@ -60,11 +68,42 @@ impl Services {
         caller.hold.is_some() && self.member.contact.get() != Contact::InTouch
     }
 
-    /// Holds the request of `caller` until this member is in touch, or fails to give it back.
+    /// Holds the request of `caller` until this member is in touch, or fails to return it.
     pub(crate) async fn await_contact(&self, caller: &Caller) -> Result<(), Error> {
         let Some(hold) = caller.hold else { return Ok(()) };
-        let in_touch = self.member.contact.until(|contact| contact == Contact::InTouch);
-        tokio::time::timeout(hold, in_touch).await.map_err(|_| Error::ContextDeadlineExceeded)
+        let contact = &self.member.contact;
+        let is_due = async {
+            tokio::time::sleep(hold).await;
+            contact.until(|contact| contact == Contact::Stranded).await;
+        };
+
+        tokio::select! {
+            () = contact.until(|contact| contact == Contact::InTouch) => Ok(()),
+            () = is_due => Err(Error::ContextDeadlineExceeded),
+        }
+    }
+
+    /// Holds or returns an RPC outside the KV pipeline, if it needs a quorum that this member lacks.
+    pub(crate) async fn hold_rpc(&self, caller: &Caller, rpc: Rpc) -> Result<(), Error> {
+        if !rpc.needs_quorum() || !self.must_hold(caller) {
+            return Ok(());
+        }
+        // A client with a user name logs in before it resumes a stream. If authentication has been
+        // enabled since, its next request makes it log in again.
+        if rpc == Rpc::Authenticate && !self.member.peek().auth().is_enabled() {
+            return Err(Error::AuthNotEnabled);
+        }
+        self.await_contact(caller).await
+    }
+
+    /// Returns the status for a keep-alive stream that is rejected with `status`. One that this
+    /// member has just closed may come back, and must not learn "no leader" sooner than on etcd.
+    pub(crate) fn renewal_rejection(&self, headers: &HeaderMap, status: Status) -> Status {
+        let contact = &self.member.contact;
+        let is_early = contact.get() == Contact::Stranded
+            && contact.age() < self.config.election() * LEADER_GRACE_TIMEOUTS;
+        let may_be_resumed = is_early && hold_of(headers).is_some();
+        if may_be_resumed && self.member.lacks_leader() { resume_elsewhere() } else { status }
     }
 }
 

@@ -13,7 +13,6 @@ use quoin_api::rpc::{Rpc, WITHDRAWN_MESSAGE};
 use quoin_runtime::NodeHandle;
 use tonic::Status;
 
-use super::Caller;
 use super::compression::Encoding;
 
 #[cfg(test)]
@@ -45,14 +44,11 @@ impl Preflight {
     pub fn new(rpc: Option<Rpc>, headers: &HeaderMap) -> Self {
         // The version becomes a metric label, so it must be UTF-8.
         let version = headers.get("client-api-version");
-        // A stream that a stranded member has closed may come back. Its shard decides about that.
-        let may_be_resumed =
-            rpc == Some(Rpc::Watch) && Caller::default().with_token_of(headers).resumes_streams();
         Self {
             is_served_by_learners: rpc.is_some_and(Rpc::is_served_by_learners),
             is_status: rpc.is_some_and(Rpc::is_served_early),
             has_valid_version: version.is_none_or(|it| str::from_utf8(it.as_bytes()).is_ok()),
-            requires_leader: requires_leader(headers) && !may_be_resumed,
+            requires_leader: requires_leader(headers),
         }
     }
 

@@ -608,6 +608,10 @@ impl Environment for ConsensusThread {
         self.deps.network.leader_link(leader)
     }
 
+    fn is_connected(&mut self, peer: NodeId) -> bool {
+        self.deps.network.is_connected(peer)
+    }
+
     fn apply_budget(&mut self) -> impl FnMut() -> bool + use<> {
         let until = self.turns_until;
         move || Instant::now() < until

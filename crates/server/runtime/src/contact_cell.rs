@@ -1,7 +1,9 @@
 //! Publishes whether the member is in touch with a quorum.
 
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quoin_log as log;
 use quoin_node::Contact;
 
@@ -11,6 +13,7 @@ use crate::polling::Changes;
 #[derive(Debug, Default)]
 pub struct ContactCell {
     position: AtomicU8,
+    changed_at: Mutex<Option<Instant>>,
     changes: Changes,
 }
 
@@ -30,13 +33,17 @@ impl ContactCell {
         }
     }
 
-    /// Records the node's `contact`. A member that has had no leader yet admits no client that it
-    /// could send away.
-    pub(crate) fn publish(&self, contact: Contact, has_had_leader: bool) {
+    /// Returns for how long the contact has been as it is.
+    pub fn age(&self) -> Duration {
+        self.changed_at.lock().map_or(Duration::MAX, |at| at.elapsed())
+    }
+
+    pub(crate) fn publish(&self, contact: Contact) {
         let before = self.get();
-        if contact == before || (!has_had_leader && contact != Contact::InTouch) {
+        if contact == before {
             return;
         }
+        *self.changed_at.lock() = Some(Instant::now());
         self.position.store(contact as u8, Ordering::SeqCst);
         self.changes.record();
 

@@ -312,7 +312,7 @@ impl NodeHandle {
             self.service_changes.record();
             log_service(status.service);
         }
-        self.contact.publish(status.contact, status.has_had_leader);
+        self.contact.publish(status.contact);
         if self.is_write_stalled() != status.is_write_stalled {
             leadership.is_write_stalled.store(status.is_write_stalled, Ordering::Relaxed);
         }
@@ -657,7 +657,7 @@ impl NodeHandle {
 
     /// Calls `then` once the published view includes every write acknowledged before this call, or
     /// with an error if the read index cannot be confirmed. A read that its client retries
-    /// elsewhere also fails once this member is out of touch.
+    /// elsewhere also fails once this member is stranded.
     pub fn linearize_then(
         &self,
         is_retried: bool,

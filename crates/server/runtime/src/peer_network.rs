@@ -18,6 +18,8 @@ pub trait PeerNetwork: Send + Sync + 'static {
     fn retire_witness(&self, record: RetiredRecord);
     /// Returns the state of the connection to the remote `leader`.
     fn leader_link(&self, leader: NodeId) -> LeaderLink;
+    /// Returns whether the transport has recently received anything from `peer`.
+    fn is_connected(&self, peer: NodeId) -> bool;
     /// Called when the leader changes. `leader` is `NodeId::NONE` if there is none.
     fn leader_changed(&self, leader: NodeId);
     /// Called when the history changes, before any message of the new one is sent.

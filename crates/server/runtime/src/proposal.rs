@@ -29,7 +29,7 @@ pub struct EncodedProposal {
     kind: Option<RequestKind>,
     /// Whether the proposing call has an audit record.
     pub is_audited: bool,
-    /// Whether the client sends the request to another member if this one gives it back.
+    /// Whether the client sends the request to another member if this one returns it.
     pub is_retried: bool,
 }
 

@@ -103,7 +103,7 @@ pub struct Waiter<T> {
     pub(crate) ticket: AdmissionTicket,
     /// Whether the audit log needs the write's outcome even after a timeout.
     pub(crate) is_audited: bool,
-    /// Whether the client sends the request to another member if this one gives it back.
+    /// Whether the client sends the request to another member if this one returns it.
     pub(crate) is_retried: bool,
 }
 

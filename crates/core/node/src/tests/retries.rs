@@ -46,6 +46,7 @@ impl Follower {
         let node = start_with(&fs, &dir).expect("an empty directory can be bootstrapped").node;
         let mut follower = Self { node, dropped: Vec::new(), asked: None };
         follower.node.set_leader_link(LeaderLink::Extended);
+        follower.node.set_connected(&[NodeId(2), NodeId(3)]);
         follower.commit(2, Bytes::new());
         assert_eq!(follower.forwarded(), NONE);
         follower
@@ -202,8 +203,10 @@ fn follower_is_out_of_touch_until_entries_arrive() {
 }
 
 #[test]
-fn only_unproposed_writes_of_clients_that_retry_are_given_back() {
+fn only_unproposed_writes_of_clients_that_retry_are_returned() {
     let mut follower = Follower::start();
+    let timeout = follower.node.options().election_ticks;
+    follower.contact_after(timeout, Some(Index::ZERO));
     follower.write(RETRIED);
     assert_eq!(follower.forwarded(), [RETRIED]);
     follower.node.set_leader_link(LeaderLink::Down);
@@ -211,10 +214,20 @@ fn only_unproposed_writes_of_clients_that_retry_are_given_back() {
     follower.write(RETRIED + 1);
 
     assert_eq!(follower.contact_after(2, None), Contact::InTouch);
-    assert_eq!(follower.dropped, NONE);
     assert_eq!(follower.contact_after(3, None), Contact::OutOfTouch);
+    assert_eq!(follower.dropped, NONE, "an election may be in progress");
+    assert_eq!(follower.contact_after(2 * timeout, None), Contact::Stranded);
     assert_eq!(follower.dropped, [RETRIED + 1]);
 
     follower.node.set_leader_link(LeaderLink::Extended);
     assert_eq!(follower.forwarded(), [1]);
+}
+
+#[test]
+fn clients_stay_if_the_other_voters_were_no_quorum() {
+    let mut follower = Follower::start();
+    let timeout = follower.node.options().election_ticks;
+    follower.node.set_connected(&[NodeId(2)]);
+    follower.contact_after(timeout, Some(Index::ZERO));
+    assert_eq!(follower.contact_after(5 * timeout, None), Contact::InTouch);
 }

@@ -161,7 +161,7 @@ impl WatchHub {
             id: watch_id,
             keys,
             next: if start == 0 { revision.saturating_add(1) } else { start },
-            resumes_at: start,
+            resumes_at: if start == 0 { revision } else { start },
             last_due: 0,
             is_lagging,
             is_idle: true,

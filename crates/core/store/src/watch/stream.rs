@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quoin_api::etcdserverpb::WatchResponse;
 
 use super::WatchHub;
-use super::backlog::Backlog;
+use super::backlog::{Backlog, has_changed_since};
 use super::large_revision::LargeRevision;
 use super::matcher::Matcher;
 use super::queue::StreamQueue;
@@ -175,9 +175,9 @@ impl WatchHub {
         }
     }
 
-    /// Queues a progress notification for each watcher that its client would resume from an older
-    /// revision, which may be compacted. Returns false if a watcher still lacks events or has to
-    /// wait for capacity.
+    /// Queues a progress notification for each watcher that its client could not resume otherwise,
+    /// or only with an event from before its start. Returns false if a watcher still lacks events
+    /// or has to wait for capacity.
     pub fn prepare_to_resume(&mut self, id: WatchStreamId) -> bool {
         if self.is_behind(id) || self.published < self.newest().revision() {
             return false;
@@ -186,7 +186,9 @@ impl WatchHub {
         let states: Vec<IdState> = self.streams[id.0].watchers.values().copied().collect();
         for state in states {
             let IdState::Active(slot) = state else { continue };
-            if self.watchers[slot as usize].resumes_at > self.published {
+            let WatcherState { resumes_at, ref keys, .. } = self.watchers[slot as usize];
+            let view = self.newest();
+            if resumes_at >= view.compact_revision() && !has_changed_since(view, keys, resumes_at) {
                 continue;
             }
             if !self.has_capacity(id) {

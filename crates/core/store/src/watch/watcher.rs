@@ -16,7 +16,7 @@ pub(super) struct WatcherState {
     /// The lowest revision that may still be sent to this watcher. For a current watcher, this can
     /// lag behind the published revision.
     pub(super) next: i64,
-    /// The revision from which its client would resume it. Zero if that is unknown.
+    /// The revision from which its client would resume it.
     pub(super) resumes_at: i64,
     /// The last revision that burst detection counted for this watcher in its stream's
     /// `due_responses`.

@@ -401,7 +401,7 @@ impl Simulation {
                 return Err(format!("read {number} failed instead of being retried").into());
             }
             (ClientRequest::Read(_), RequestFailure::NeverProposed) => {
-                self.coverage.hit(Mark::ReadGivenBack)
+                self.coverage.hit(Mark::ReadReturned)
             }
             (ClientRequest::Lease(_), RequestFailure::NotLeader) => {
                 self.coverage.hit(Mark::LeaseOnFollower)

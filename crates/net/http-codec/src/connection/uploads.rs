@@ -23,6 +23,13 @@ pub(super) struct UploadPacing {
 }
 
 impl Http2ServerConnection {
+    /// Marks a stream whose response may wait for another client.
+    pub fn set_may_block(&mut self, id: u32) {
+        if let Some(stream) = self.streams.get(id) {
+            stream.may_block = true;
+        }
+    }
+
     /// Keeps the large requests that await their responses to about `bytes_max`. Call this after
     /// processing input, and after responding.
     pub fn pace_uploads(&mut self, bytes_max: u64) {
@@ -34,7 +41,7 @@ impl Http2ServerConnection {
 
         let mut large_bytes = 0;
         let mut widened_bytes = 0;
-        for (_, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.has_head) {
+        for (_, stream) in self.streams.iter_mut().filter(|(_, stream)| is_upload(stream)) {
             if stream.received_bytes > u64::from(NARROW_BYTES) {
                 large_bytes += stream.received_bytes;
             }
@@ -60,8 +67,7 @@ impl Http2ServerConnection {
                 continue;
             }
 
-            // A stream that has a response, such as a watch, consumes its messages as they come.
-            if !stream.has_head {
+            if is_upload(stream) {
                 if widened_bytes >= bytes_max {
                     has_widened_all = false;
                     continue;
@@ -85,6 +91,12 @@ impl Http2ServerConnection {
         let window = if is_narrowed { NARROW_BYTES.min(full) } else { full };
         frame::write_settings(self.output.buffer(), &[(INITIAL_WINDOW_SIZE, window)]);
     }
+}
+
+/// A stream that has a response, such as a watch, consumes its messages as they come.
+fn is_upload(stream: &StreamState) -> bool {
+    let is_blocked = stream.may_block && stream.is_request_complete;
+    !stream.has_head && !is_blocked
 }
 
 fn expected_bytes(stream: &StreamState) -> u64 {

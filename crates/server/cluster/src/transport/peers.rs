@@ -261,6 +261,10 @@ impl PeerNetwork for Peers {
         }
     }
 
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.transport().is_some_and(|transport| transport.active_since(peer.0).is_some())
+    }
+
     fn leader_changed(&self, leader: NodeId) {
         if !leader.is_none() {
             self.member.metrics.consensus.leader_changes.add(1);

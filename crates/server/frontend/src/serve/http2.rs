@@ -497,6 +497,9 @@ impl Http2Connection {
         if head.path.path() == Rpc::Watch.path() {
             state.connection.set_shared(slot.stream);
         }
+        if [Rpc::Campaign.path(), Rpc::Lock.path()].contains(&head.path.path()) {
+            state.connection.set_may_block(slot.stream);
+        }
         drop(state);
 
         let mut request = call::request(Http2RequestBody::new(&self.shared, slot.stream), head);

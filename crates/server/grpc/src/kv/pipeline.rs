@@ -140,7 +140,7 @@ pub(crate) async fn execute(
     request: Request,
     caller: Caller,
 ) -> KvResult {
-    // That RPC may have written already, so it must not be given back.
+    // That RPC may have written already, so it must not be returned.
     finish(services, admit(services, request, Caller { hold: None, ..caller })).await
 }
 

@@ -82,14 +82,18 @@ where
         let state = Mutex::default();
         let queue = Arc::new(RenewalQueue { services: Arc::clone(services), caller, state });
 
-        // A stream that requires a leader would be rejected if it came back to this member.
-        let failed = if needs_leader {
-            leader_lost(Arc::clone(&services.member), election).fuse().boxed()
-        } else if queue.caller.resumes_streams() {
-            overdue(Arc::clone(&queue), election).fuse().boxed()
-        } else {
-            std::future::pending().boxed()
+        let member = Arc::clone(&services.member);
+        let watched = Arc::clone(&queue);
+        let failed = async move {
+            tokio::select! {
+                () = leader_lost(member, election), if needs_leader => Error::NoLeader.into(),
+                () = overdue(&watched, election), if watched.caller.resumes_streams() => {
+                    resume_elsewhere()
+                }
+                else => std::future::pending().await,
+            }
         };
+        let failed = failed.fuse().boxed();
         Self { requests: Some(requests), queue, failed, stopped: std::future::pending().boxed() }
     }
 
@@ -243,22 +247,21 @@ impl RenewalQueue {
 }
 
 /// Completes once this member has had no leader for `LEADERLESS_MAX` consecutive election timeouts.
-async fn leader_lost(member: Arc<NodeHandle>, election: Duration) -> Status {
+async fn leader_lost(member: Arc<NodeHandle>, election: Duration) {
     let mut leaderless = 0;
     while leaderless < LEADERLESS_MAX {
         tokio::time::sleep(election).await;
         leaderless = if member.leader() == 0 { leaderless + 1 } else { 0 };
     }
-    Error::NoLeader.into()
 }
 
 /// Completes once this member is stranded, and a renewal has waited for an election timeout.
 /// Renewals have their own connections to the leader, which may still work.
-async fn overdue(queue: Arc<RenewalQueue>, election: Duration) -> Status {
+async fn overdue(queue: &RenewalQueue, election: Duration) {
     loop {
         queue.services.member.contact.until(|contact| contact == Contact::Stranded).await;
         if queue.state.lock().waits_since.is_some_and(|since| since.elapsed() >= election) {
-            return resume_elsewhere();
+            return;
         }
         tokio::time::sleep(election / OVERDUE_CHECKS).await;
     }

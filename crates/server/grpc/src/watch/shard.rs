@@ -68,8 +68,6 @@ struct ShardState {
     registered: BTreeMap<StreamId, ShardStream>,
     /// The streams waiting to run one slice of catch-up, in order and without duplicates.
     catch_up_queue: VecDeque<StreamId>,
-    /// Whether the streams that require a leader have been closed for the lack of one.
-    is_leaderless: bool,
     is_stopped: bool,
 }
 
@@ -135,7 +133,6 @@ impl WatchShard {
                 generation: 0,
                 registered: BTreeMap::new(),
                 catch_up_queue: VecDeque::new(),
-                is_leaderless: false,
                 is_stopped: false,
             }),
         }
@@ -209,11 +206,8 @@ impl WatchShard {
         loop {
             poller.next(leaderless > 0).await;
             leaderless = if self.member.leader() == 0 { leaderless + 1 } else { 0 };
-
-            let mut streams = self.streams.lock();
-            streams.is_leaderless = leaderless >= LEADERLESS_MAX;
-            if streams.is_leaderless {
-                streams.end(&Error::NoLeader.into(), |stream| stream.requires_leader);
+            if leaderless == LEADERLESS_MAX {
+                self.streams.lock().end(&Error::NoLeader.into(), |stream| stream.requires_leader);
             }
         }
     }
@@ -237,12 +231,16 @@ impl WatchShard {
             contact.until(|contact| contact == Contact::Stranded).await;
             let since = Instant::now();
             while contact.get() == Contact::Stranded {
-                self.streams.lock().set_must_move(true);
+                // Without a leader, a stream that requires one is about to be closed as on etcd. Its
+                // application would not learn that if the client is cut off with this member.
+                let has_leader = self.member.leader() != 0;
+                self.streams.lock().set_must_move(|stream| has_leader || !stream.requires_leader);
+
                 let pause = (since.elapsed() / 2).clamp(pause_min, pause_max);
                 let is_back = contact.until(|contact| contact != Contact::Stranded);
                 tokio::time::timeout(pause, is_back).await.ok();
             }
-            self.streams.lock().set_must_move(false);
+            self.streams.lock().set_must_move(|_| false);
         }
     }
 
@@ -283,8 +281,7 @@ impl WatchShard {
         }
     }
 
-    /// Opens a stream. Fails if the member is shutting down or withdrawn, or has closed the streams
-    /// that require a leader as this one does.
+    /// Opens a stream. Fails if the member is shutting down or withdrawn.
     pub(super) fn open(&self, requires_leader: bool, is_movable: bool) -> Result<StreamId, Status> {
         let opened = self.with_hub(|streams| {
             if streams.is_stopped {
@@ -292,9 +289,6 @@ impl WatchShard {
             }
             if self.member.is_withdrawn() {
                 return Err(withdrawn());
-            }
-            if requires_leader && streams.is_leaderless && self.member.lacks_leader() {
-                return Err(Error::NoLeader.into());
             }
 
             // Activate the notifier before loading the view, so that no later view is missed.
@@ -487,10 +481,10 @@ impl ShardState {
         count > 0
     }
 
-    /// Sets whether the movable streams close, and wakes them.
-    fn set_must_move(&mut self, must_move: bool) {
+    /// Sets which of the movable streams close, and wakes them.
+    fn set_must_move(&mut self, must_move: impl Fn(&ShardStream) -> bool) {
         for stream in self.registered.values_mut().filter(|stream| stream.is_movable) {
-            stream.must_move = must_move;
+            stream.must_move = must_move(stream);
             stream.wake();
         }
     }
