@@ -49,7 +49,7 @@ fn assert_watches_work(cluster: &Cluster, at: usize, client: &mut GoClient) {
 #[test]
 fn broken_link_moves_the_leader_and_is_diagnosed() {
     isolated(|| {
-        let (mut cluster, [leader, follower, third]) = start("broken-link");
+        let (cluster, [leader, follower, third]) = start("broken-link");
         let mut client = connect(&cluster, &[follower]);
         set_link(links::cut, leader, follower);
 
@@ -72,7 +72,7 @@ fn broken_link_moves_the_leader_and_is_diagnosed() {
 #[test]
 fn client_leaves_a_member_that_is_cut_off() {
     isolated(|| {
-        let (mut cluster, [leader, follower, third]) = start("cut-off");
+        let (cluster, [leader, follower, third]) = start("cut-off");
         let mut client = connect(&cluster, &[follower, leader, third]);
         set_link(links::cut, follower, leader);
         set_link(links::cut, follower, third);

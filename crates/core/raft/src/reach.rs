@@ -11,15 +11,13 @@
 //! - A node that has handed over for a broken link takes no part in another handover for
 //!   `REST_TIMEOUTS`, so flapping links move the leadership at most once per voter in that time.
 
+mod polling;
+
 use std::collections::BTreeMap;
 
 use crate::config::Config;
-use crate::message::Body;
-use crate::raft::Raft;
-use crate::types::{Index, NodeId, Term};
+use crate::types::NodeId;
 
-/// A response counts for this many election timeouts. A voter repeats its pre-vote sooner.
-const RESPONSE_TIMEOUTS: u32 = 2;
 const REST_TIMEOUTS: u32 = 30;
 
 /// A node's knowledge of its links to the other followers.
@@ -52,47 +50,5 @@ impl Reach {
 
     pub(crate) fn is_resting(&self) -> bool {
         self.rest_ticks > 0
-    }
-}
-
-impl Raft {
-    /// Polls the other followers if that is due. Call this for a heartbeat: if the leader were
-    /// down, the rejections could arrive during this node's own pre-vote.
-    pub(crate) fn poll_if_due(&mut self) {
-        if !std::mem::take(&mut self.reach.is_poll_due) || !self.would_take_over() {
-            return;
-        }
-
-        let leader = self.leader();
-        for to in self.other_voters().into_iter().filter(|voter| *voter != leader) {
-            let body = Body::PreVote { last_index: Index::ZERO, last_term: Term::ZERO };
-            self.outbox.send(to, self.ballot.term(), body);
-        }
-    }
-
-    /// Records that `from` has responded to a pre-vote request, if that was a poll.
-    pub(crate) fn count_responder(&mut self, from: NodeId) {
-        if !self.role.followed().is_none() {
-            let ticks = self.config.election_ticks.saturating_mul(RESPONSE_TIMEOUTS);
-            self.reach.responders.insert(from, ticks);
-        }
-    }
-
-    /// Returns the number of voters that this follower reaches, including itself and its leader, or
-    /// 0 if it has not polled them or would not take over.
-    pub(crate) fn reported_reach(&self) -> u64 {
-        if self.reach.responders.is_empty() || !self.would_take_over() {
-            return 0;
-        }
-
-        let ends = [self.config.id, self.leader()];
-        let is_reached =
-            |voter: &&NodeId| ends.contains(voter) || self.reach.responders.contains_key(voter);
-        self.conf().voters.iter().filter(is_reached).count() as u64
-    }
-
-    fn would_take_over(&self) -> bool {
-        let is_fit = self.can_campaign() && !self.declines_to_lead && !self.space.lacks_space;
-        is_fit && !self.reach.is_resting()
     }
 }

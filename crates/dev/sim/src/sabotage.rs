@@ -280,9 +280,8 @@ impl Sabotage {
             }
             Self::StaleVoteCounted => delay_votes(plan),
             Self::TruncatedTail | Self::GhostTail => delay_and_crash(plan),
-            Self::IndexWithoutData | Self::DataWithoutIndex | Self::LogReleasedEarly => {
-                faults.crash = Some(2 * SECOND);
-            }
+            Self::IndexWithoutData | Self::DataWithoutIndex => faults.crash = Some(2 * SECOND),
+            Self::LogReleasedEarly => faults.crash = Some(2 * SECOND),
             Self::ValueFileRecycled => load.large_values = 800,
             Self::KeyFileUnsynced | Self::CheckpointUnrecorded => faults.crash = Some(SECOND),
             Self::PathBasedAccess | Self::AckToDeletedFile => edit_files_and_crash(plan),
@@ -308,9 +307,7 @@ impl Sabotage {
             Self::DatabaseAheadOfLog => slow_down_finite_disks(plan),
             Self::FailingCheckpointsIgnored => break_checkpoints(plan),
             Self::LogBytesUncounted => grow_log_quickly(plan),
-            Self::PreVoteMovesLeader | Self::ReachUnreported | Self::DeafLeaderStays => {
-                *plan = plan.clone().with_broken_links();
-            }
+            Self::PreVoteMovesLeader | Self::ReachUnreported | Self::DeafLeaderStays => cut(plan),
             Self::ZombieHeard => faults.unknown_sender = Some(SECOND),
             Self::ExLeaderRevokes => faults.pause = Some(2 * SECOND),
             Self::LyingDisk
@@ -331,6 +328,10 @@ impl Sabotage {
             | Self::SplitRevision => {}
         }
     }
+}
+
+fn cut(plan: &mut Plan) {
+    *plan = plan.clone().with_broken_links();
 }
 
 fn crash_during_syncs(plan: &mut Plan) {

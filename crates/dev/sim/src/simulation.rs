@@ -255,7 +255,7 @@ pub struct Simulation {
     /// Set once fault injection has stopped.
     healing: Option<HealingPhase>,
     drill: Drill,
-    links: links::BrokenLinks,
+    links: links::state::BrokenLinks,
     is_healthy: bool,
 }
 
@@ -300,7 +300,7 @@ impl Simulation {
             script: Vec::new(),
             healing: None,
             drill: Drill::default(),
-            links: links::BrokenLinks::default(),
+            links: links::state::BrokenLinks::default(),
             is_healthy: false,
             rng,
             faults,
@@ -358,8 +358,8 @@ impl Simulation {
             self.queue.push(0, SimEvent::Space);
         }
         if self.plan.kind == RunKind::Links {
-            self.queue.push(links::BREAK_AT, SimEvent::BreakLinks);
-            self.queue.push(self.plan.duration - links::SETTLED, SimEvent::LinksSettled);
+            self.queue.push(links::state::BREAK_AT, SimEvent::BreakLinks);
+            self.queue.push(self.plan.duration - links::state::SETTLED, SimEvent::LinksSettled);
         }
         self.queue.push(self.plan.duration, SimEvent::Heal);
     }

@@ -134,7 +134,10 @@ pub struct Http2ServerConnection {
     receive_window: u32,
     /// Bytes that the application has consumed but that no WINDOW_UPDATE has returned yet.
     unreturned: u32,
-    uploads: uploads::UploadPacing,
+    /// Whether `uploads` has narrowed the receive window of the streams.
+    is_narrowed: bool,
+    /// The bytes that have arrived since `uploads` last counted the streams.
+    unchecked_upload_bytes: u64,
     /// Round-robin queue of streams with data to send. May contain closed streams.
     send_queue: VecDeque<u32>,
     /// Backpressured streams whose queued data has been written. They now wait only for space in
@@ -189,7 +192,8 @@ impl Http2ServerConnection {
             send_window: i64::from(DEFAULT_WINDOW),
             receive_window: limits.connection_window.max(DEFAULT_WINDOW),
             unreturned: 0,
-            uploads: uploads::UploadPacing::default(),
+            is_narrowed: false,
+            unchecked_upload_bytes: 0,
             send_queue: VecDeque::new(),
             drained: VecDeque::new(),
             passed_over: VecDeque::new(),

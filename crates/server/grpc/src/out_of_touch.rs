@@ -15,43 +15,20 @@
 //!
 //! Invariant: a request is returned only before anything is proposed for it.
 
-use std::time::Duration;
+mod clientv3;
 
 use http::HeaderMap;
-use http::header::USER_AGENT;
 use quoin_api::error::Error;
 use quoin_api::rpc::Rpc;
 use quoin_runtime::Contact;
 use tonic::Status;
 
-use crate::{Caller, Services, call};
-
-/// A request is held for this fraction of the time to its deadline, within these bounds. The upper
-/// one is the default request timeout, after which etcd returns a write without a leader.
-const HOLD_DIVISOR: u32 = 25;
-const HOLD_MIN: Duration = Duration::from_millis(250);
-const HOLD_MAX: Duration = Duration::from_secs(7);
+pub(crate) use self::clientv3::{hold_of, resume_elsewhere};
+use crate::{Caller, Services};
 
 /// etcd closes a stream that requires a leader about this many election timeouts after this member
 /// would be stranded.
 const LEADER_GRACE_TIMEOUTS: u32 = 2;
-
-/// Returns for how long a request is held, or `None` if it is not from clientv3.
-pub(crate) fn hold_of(headers: &HeaderMap) -> Option<Duration> {
-    let agent = headers.get(USER_AGENT)?.to_str().ok()?;
-    if !agent.contains("grpc-go/") || !headers.contains_key("client-api-version") {
-        return None;
-    }
-
-    let timeout = call::deadline(headers).ok()?.unwrap_or(Duration::MAX);
-    Some((timeout / HOLD_DIVISOR).clamp(HOLD_MIN, HOLD_MAX))
-}
-
-/// Returns the status that makes clientv3 open a stream again. "No leader" would instead close the
-/// application's channel.
-pub(crate) fn resume_elsewhere() -> Status {
-    Status::unavailable("etcdserver: this member is out of touch with its cluster")
-}
 
 impl Caller {
     /// Returns true if the client is known to open a stream again without a quorum. With a
@@ -83,7 +60,7 @@ impl Services {
         }
     }
 
-    /// Holds or returns an RPC outside the KV pipeline, if it needs a quorum that this member lacks.
+    /// Holds or returns an RPC outside the KV pipeline, if it needs a quorum that is missing.
     pub(crate) async fn hold_rpc(&self, caller: &Caller, rpc: Rpc) -> Result<(), Error> {
         if !rpc.needs_quorum() || !self.must_hold(caller) {
             return Ok(());
@@ -104,37 +81,5 @@ impl Services {
             && contact.age() < self.config.election() * LEADER_GRACE_TIMEOUTS;
         let may_be_resumed = is_early && hold_of(headers).is_some();
         if may_be_resumed && self.member.lacks_leader() { resume_elsewhere() } else { status }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn hold(agent: &str, timeout: Option<Duration>) -> Option<Duration> {
-        let mut request = tonic::Request::new(());
-        timeout.inspect(|timeout| request.set_timeout(*timeout));
-        let mut headers = request.into_parts().0.into_headers();
-        headers.insert(USER_AGENT, agent.parse().unwrap());
-        headers.insert("client-api-version", "3.7".parse().unwrap());
-        hold_of(&headers)
-    }
-
-    #[test]
-    fn only_clientv3_gets_requests_back() {
-        assert_eq!(hold("grpc-go/1.80.0", Some(Duration::from_secs(5))), Some(HOLD_MIN));
-        assert_eq!(hold("kube-apiserver grpc-go/1.80.0", None), Some(HOLD_MAX));
-        assert_eq!(hold("grpc-java-netty/1.70.0", None), None);
-    }
-
-    #[test]
-    fn attempts_of_a_client_with_one_endpoint_last_until_its_deadline() {
-        for seconds in [1, 5, 30, 60, 120] {
-            let mut left = Duration::from_secs(seconds);
-            for _ in 0..100 {
-                left = left.saturating_sub(hold("grpc-go/1", Some(left)).unwrap());
-            }
-            assert_eq!(left, Duration::ZERO, "{seconds} s");
-        }
     }
 }

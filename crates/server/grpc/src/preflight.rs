@@ -100,3 +100,33 @@ pub(crate) fn proposal_status(member: &NodeHandle, error: Error) -> Status {
 pub fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
+
+/// Parses the `grpc-timeout` header: up to eight digits followed by a unit.
+pub fn deadline(headers: &HeaderMap) -> Result<Option<Duration>, String> {
+    let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
+    let text = String::from_utf8_lossy(value.as_bytes());
+    if text.len() < 2 {
+        return Err(format!("timeout string is too short: {text:?}"));
+    }
+    if text.len() > 9 {
+        return Err(format!("timeout string is too long: {text:?}"));
+    }
+
+    let unknown_unit = || format!("timeout unit is not recognized: {text:?}");
+    let unit = text.chars().next_back().filter(char::is_ascii).ok_or_else(unknown_unit)?;
+    let digits = &text[..text.len() - 1];
+    let count = match digits.parse::<u64>() {
+        Ok(count) if !digits.starts_with('+') => count,
+        Ok(_) | Err(_) => return Err(format!("timeout is not a number: {text:?}")),
+    };
+
+    Ok(Some(match unit {
+        'H' => Duration::from_secs(count * 60 * 60),
+        'M' => Duration::from_secs(count * 60),
+        'S' => Duration::from_secs(count),
+        'm' => Duration::from_millis(count),
+        'u' => Duration::from_micros(count),
+        'n' => Duration::from_nanos(count),
+        _ => return Err(unknown_unit()),
+    }))
+}

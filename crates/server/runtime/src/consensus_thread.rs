@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use quoin_api::history::HistoryClaim;
 use quoin_critical_task::{AbortOnPanic, spawn_thread};
@@ -27,7 +27,7 @@ use quoin_node::{
     TurnCounts,
 };
 use quoin_raft::{Message, NodeId, Notice, SnapshotMeta, StepError};
-use quoin_store::{AuthChange, CompactionHash, V2Changes, View};
+use quoin_store::{AuthChange, V2Changes};
 use quoin_wal::Wal;
 
 use crate::admission::AdmissionController;
@@ -35,7 +35,7 @@ use crate::channel;
 use crate::corruption::FindingKind;
 use crate::disk_jobs::{DiskJobs, DiskSettings};
 use crate::halt::{Halted, halt, halt_at_entry};
-use crate::hashes::{AppliedCompaction, CompactionHashes, store_bytes};
+use crate::hashes::{AppliedCompaction, CompactionHashes};
 use crate::inputs::{Input, InputReceiver, InputSender, QueuedInput};
 use crate::log_thread::{LogThread, SlowSyncs};
 use crate::member::NodeHandle;
@@ -48,6 +48,7 @@ use crate::responses::{ResponseBatch, RuntimeWaiters};
 
 mod admit;
 mod borrow;
+mod compaction;
 
 /// Maximum inputs drained before the next turn, so that a flood cannot delay ticks and responses.
 const INPUTS_PER_TURN: usize = 4096;
@@ -535,45 +536,6 @@ impl ConsensusThread {
         }
     }
 
-    /// Hashes an applied compaction, if the hash is needed.
-    fn handle_compaction(&mut self, hash: CompactionHash) {
-        if !self.is_replaying {
-            self.deps.member.database_barrier.add_compaction(&hash);
-        }
-        let view = self.node.store().view();
-        // Garbage collection continues for both compactions, so the earlier one has no end of its
-        // own.
-        self.log_unhashed(&view);
-
-        let bytes = store_bytes(&view);
-        if self.deps.hashes.should_compute(bytes) {
-            self.deps.hashes.compute(hash, bytes);
-        } else {
-            self.unhashed = Some(AppliedCompaction::new(&hash));
-            // The garbage of a store with few keys is gone before this event.
-            self.note_compaction(&view);
-        }
-    }
-
-    fn log_unhashed(&mut self, view: &View) {
-        if let Some(compaction) = self.unhashed.take() {
-            compaction.log_end(None, store_bytes(view));
-        }
-    }
-
-    /// Records the end of a compaction once the view has no garbage left to collect.
-    fn note_compaction(&mut self, view: &View) {
-        if view.has_garbage() {
-            return;
-        }
-        self.log_unhashed(view);
-
-        let Some(started_at) = self.compacted_at.take() else { return };
-        let metrics = &self.deps.member.metrics.store;
-        metrics.compaction.observe(started_at.elapsed());
-        metrics.compacted_at_s.store(seconds_since_epoch(), Ordering::Relaxed);
-    }
-
     fn stop(mut self) {
         // Close the queue first, so that later requests fail instead of waiting forever. Dropping
         // `responses` then sends the failures, and dropping `self.log` lets the log thread exit.
@@ -799,8 +761,4 @@ impl Environment for ConsensusThread {
             ),
         }
     }
-}
-
-fn seconds_since_epoch() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -56,16 +56,13 @@ pub(super) fn leader_record(id: NodeId, before: NodeId, now: NodeId, term: Term)
 /// and tools search for it.
 fn text(id: NodeId, notice: &Notice) -> String {
     match notice {
-        Notice::Started { peers, term, commit, applied, last } => {
-            let peers: Vec<String> = peers.iter().map(NodeId::to_string).collect();
-            format!(
-                "newRaft {id} [peers: [{}], term: {term}, commit: {commit}, applied: {applied}, \
-                 lastindex: {}, lastterm: {}]",
-                peers.join(","),
-                last.index,
-                last.term,
-            )
-        }
+        Notice::Started { peers, term, commit, applied, last } => format!(
+            "newRaft {id} [peers: [{}], term: {term}, commit: {commit}, applied: {applied}, \
+             lastindex: {}, lastterm: {}]",
+            Vec::from_iter(peers.iter().map(NodeId::to_string)).join(","),
+            last.index,
+            last.term,
+        ),
         Notice::LeaderDown { leader, term } => {
             format!("{id} found that leader {leader} refuses connections at term {term}")
         }

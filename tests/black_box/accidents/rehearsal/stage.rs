@@ -238,7 +238,7 @@ impl Stage {
         }
     }
 
-    /// Drops the packets between a member and its peers that match `filter`. Clients still reach it.
+    /// Drops the packets between a member and its peers that match `filter`, but not its clients'.
     pub(super) fn drop_peer_packets(&self, at: usize, filter: &str) -> Firewall {
         assert!(self.is_enabled[at], "the member runs");
         // The kernel would report a drop on output to the sender.

@@ -1,7 +1,7 @@
 // Keeps a clientv3 client connected through a network fault.
 //
-// The arguments are the client's endpoints. Its watches and its renewals start on the first one. The
-// test sends one command per line, each of which gets "ok" or an error in response:
+// The arguments are the client's endpoints. Its watches and its renewals start on the first one.
+// The test sends one command per line, each of which gets "ok" or an error in response:
 //
 //	requests  sends puts, reads and lease grants, several of each to every endpoint
 //	busy      waits for the next event under busy/, and responds with its key instead of "ok"

@@ -5,30 +5,17 @@
 //! - If a majority of voters all reach each other, entries commit.
 //! - If one voter also reaches all the others, every member has a leader.
 
-use quoin_raft::{Index, majority};
+pub(super) mod state;
 
+use quoin_raft::majority;
+
+use self::state::BrokenLinks;
 use super::faults::pairs;
 use super::{SimEvent, Simulation};
 use crate::check::{CheckResult, ensure};
 use crate::coverage::Mark;
 use crate::network::Cut;
-use crate::queue::{MS, SECOND, Time};
-
-/// The time at which the links break.
-pub(super) const BREAK_AT: Time = 5 * SECOND;
-/// The checks cover this much of the end of a run.
-pub(super) const SETTLED: Time = 12 * SECOND;
-
-/// The broken links of a run, and the cluster's state around them.
-#[derive(Debug, Default)]
-pub(super) struct BrokenLinks {
-    cut: Cut,
-    is_flapping: bool,
-    /// The number of elections before the links broke.
-    earlier_elections: u64,
-    /// The number of elections and the commit index at the start of the settled time.
-    settled: Option<(u64, Index)>,
-}
+use crate::queue::{MS, SECOND};
 
 impl Simulation {
     pub(super) fn break_links(&mut self) {

@@ -198,7 +198,7 @@ impl Http2ServerConnection {
         stream.is_request_complete = is_end;
         stream.held += length;
         stream.received_bytes += size;
-        self.uploads.unchecked_bytes += size;
+        self.unchecked_upload_bytes += size;
 
         // Release the padding immediately, because the application never sees it.
         let padding = length - u32::try_from(content.len()).expect("a frame length fits in u32");

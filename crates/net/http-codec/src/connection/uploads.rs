@@ -15,13 +15,6 @@ const NARROW_BYTES: u32 = 8 << 10;
 /// The assumed size of a request that is still arriving.
 const UPLOAD_BYTES: u64 = 1 << 20;
 
-#[derive(Debug, Default)]
-pub(super) struct UploadPacing {
-    is_narrowed: bool,
-    /// The bytes that have arrived since the streams were last counted.
-    pub(super) unchecked_bytes: u64,
-}
-
 impl Http2ServerConnection {
     /// Marks a stream whose response may wait for another client.
     pub fn set_may_block(&mut self, id: u32) {
@@ -33,11 +26,11 @@ impl Http2ServerConnection {
     /// Keeps the large requests that await their responses to about `bytes_max`. Call this after
     /// processing input, and after responding.
     pub fn pace_uploads(&mut self, bytes_max: u64) {
-        let is_due = self.uploads.is_narrowed || self.uploads.unchecked_bytes >= UPLOAD_BYTES;
+        let is_due = self.is_narrowed || self.unchecked_upload_bytes >= UPLOAD_BYTES;
         if !is_due || self.is_closed {
             return;
         }
-        self.uploads.unchecked_bytes = 0;
+        self.unchecked_upload_bytes = 0;
 
         let mut large_bytes = 0;
         let mut widened_bytes = 0;
@@ -51,7 +44,7 @@ impl Http2ServerConnection {
         }
 
         let is_crowded = large_bytes > bytes_max;
-        let is_narrowed = is_crowded || self.uploads.is_narrowed;
+        let is_narrowed = is_crowded || self.is_narrowed;
         let has_waiting = is_narrowed && !self.widen(widened_bytes, bytes_max);
         self.set_narrowed(is_crowded || has_waiting);
     }
@@ -82,10 +75,10 @@ impl Http2ServerConnection {
     }
 
     fn set_narrowed(&mut self, is_narrowed: bool) {
-        if self.uploads.is_narrowed == is_narrowed {
+        if self.is_narrowed == is_narrowed {
             return;
         }
-        self.uploads.is_narrowed = is_narrowed;
+        self.is_narrowed = is_narrowed;
 
         let full = self.limits.stream_window;
         let window = if is_narrowed { NARROW_BYTES.min(full) } else { full };
