@@ -67,7 +67,7 @@ use matcher::Matcher;
 pub use request::WatchRejection;
 use response::ResponseEncoder;
 use slots::Slab;
-use stream::WatchStreamState;
+use stream::{IdState, WatchStreamState};
 pub use watcher::WatchStreamId;
 use watcher::WatcherState;
 
@@ -345,6 +345,20 @@ impl WatchHub {
     /// Returns each watcher's `key` and `range_end`, in the form of a create request.
     pub fn watched_ranges(&self) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
         self.watchers.iter().map(|watcher| watcher.keys.to_request())
+    }
+
+    /// Like [`Self::watched_ranges`], for one stream. A closed stream has none.
+    pub fn ranges_of(&self, id: WatchStreamId) -> impl Iterator<Item = (Bytes, Bytes)> + '_ {
+        let states = self.streams.get(id.0).into_iter().flat_map(|it| it.watchers.values());
+        states.filter_map(|state| match state {
+            IdState::Active(slot) => Some(self.watchers[*slot as usize].keys.to_request()),
+            IdState::Canceled => None,
+        })
+    }
+
+    /// Returns the bytes that are queued on a stream. A closed stream has none.
+    pub fn queued_bytes_of(&self, id: WatchStreamId) -> usize {
+        self.streams.get(id.0).map_or(0, |stream| stream.queue.bytes())
     }
 
     /// Returns the hub's statistics. Takes time proportional to the number of streams.

@@ -10,6 +10,7 @@
 //! - `health`: the members' reports ([`PeerView`], [`MemberStates`]) and the [`HealthMonitor`].
 //! - `version`: the entries that the members' versions allow, [`publish`] and [`downgrade`].
 //! - [`LeaseRouter`]: forwarding lease requests to the leader.
+//! - [`ClientLists`]: collecting the members' client connections.
 //! - `membership`: [`MemberChanges`], their quorum checks, and [`join`].
 //! - [`startup`] and [`waiting`]: a start that depends on the other members.
 //! - `integrity`: etcd's [`CorruptionChecker`], quoin's [`StateMonitor`], and rebuilds.
@@ -18,6 +19,7 @@
 
 pub mod autopilot;
 mod background;
+mod client_lists;
 mod health;
 mod integrity;
 mod lease;
@@ -32,6 +34,7 @@ pub mod wall_clock;
 pub mod witness;
 
 pub use background::ClusterTasks;
+pub use client_lists::{ClientLists, LocalClients};
 pub use health::assessment::{HealthMonitor, assess_reports};
 pub use health::evidence::EvidenceSources;
 pub use health::member_report::MemberReport;

@@ -136,6 +136,11 @@ impl EncodedProposal {
         self.id
     }
 
+    /// Returns the size of the entry's data.
+    pub fn data_bytes(&self) -> usize {
+        self.data.len()
+    }
+
     /// Decodes the KV write in this proposal, if it is one, without copying its values.
     pub fn kv_request(&self) -> Option<Request> {
         let KvEntry { put, delete_range, txn, .. } = KvEntry::decode(self.data.clone()).ok()?;

@@ -260,6 +260,143 @@ pub struct MemberState {
     #[prost(uint64, tag = "17")]
     pub backup_unix_ms: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientsRequest {
+    /// Without a scope, all clients are listed.
+    #[prost(oneof = "clients_request::Scope", tags = "1, 2, 3, 4")]
+    pub scope: ::core::option::Option<clients_request::Scope>,
+}
+/// Nested message and enum types in `ClientsRequest`.
+pub mod clients_request {
+    /// Without a scope, all clients are listed.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Scope {
+        /// Lists the clients that watch, renew or write keys with this prefix. Their watchers, leases
+        /// and writes count only these keys.
+        #[prost(bytes, tag = "1")]
+        Prefix(::prost::bytes::Bytes),
+        /// Lists the claims on this key and on the keys below `key/`, and the clients that watch them.
+        #[prost(bytes, tag = "2")]
+        Key(::prost::bytes::Bytes),
+        /// Lists the clients that have written keys with this prefix, with their `written` keys.
+        #[prost(bytes, tag = "3")]
+        WrittenPrefix(::prost::bytes::Bytes),
+        /// Lists one claim without a key, which names the renewer of this lease if it exists.
+        #[prost(int64, tag = "4")]
+        Lease(i64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClientsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub clients: ::prost::alloc::vec::Vec<ClientActivity>,
+    /// The members whose clients are unknown.
+    #[prost(message, repeated, tag = "3")]
+    pub unlisted: ::prost::alloc::vec::Vec<UnlistedMember>,
+    /// The claims, with each queue in its order.
+    #[prost(message, repeated, tag = "4")]
+    pub claims: ::prost::alloc::vec::Vec<KeyClaim>,
+    /// Whether the claims below `key/` are missing, because it has too many keys.
+    #[prost(bool, tag = "5")]
+    pub has_too_many_keys: bool,
+    /// Whether the claims may be out of date, because no quorum confirmed them.
+    #[prost(bool, tag = "6")]
+    pub is_unconfirmed: bool,
+}
+/// A connection to a member. Behind a proxy or a load balancer, it is that of the proxy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClientInfo {
+    /// The member's name.
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    /// The client's host and port, only its host if it stands for several connections, or `unix`.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// The latest user that has logged in on the connection, or else the name in its certificate.
+    #[prost(string, tag = "3")]
+    pub user: ::prost::alloc::string::String,
+    /// Whether other users have used the connection too.
+    #[prost(bool, tag = "4")]
+    pub has_other_users: bool,
+    /// The `User-Agent` of its first request that had one, truncated to 128 bytes.
+    #[prost(string, tag = "5")]
+    pub library: ::prost::alloc::string::String,
+    /// The time since the connection was opened, or 0 if it is closed.
+    #[prost(uint64, tag = "6")]
+    pub age_ms: u64,
+    #[prost(bool, tag = "7")]
+    pub is_closed: bool,
+}
+/// An open connection, or the closed ones of one host, user and library.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClientActivity {
+    #[prost(message, optional, tag = "1")]
+    pub client: ::core::option::Option<ClientInfo>,
+    #[prost(uint64, tag = "2")]
+    pub connections: u64,
+    #[prost(uint64, tag = "3")]
+    pub watchers: u64,
+    /// The leases that it was the last on its member to grant or renew, within their TTL.
+    #[prost(uint64, tag = "4")]
+    pub leases: u64,
+    /// The period of the next three fields, which ends now.
+    #[prost(uint64, tag = "5")]
+    pub period_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub requests: u64,
+    /// With a scope, and for closed connections, the writes are estimated from a sample.
+    #[prost(uint64, tag = "7")]
+    pub writes: u64,
+    #[prost(uint64, tag = "8")]
+    pub written_bytes: u64,
+    /// The bytes that the member has queued for the client.
+    #[prost(uint64, tag = "9")]
+    pub unsent_bytes: u64,
+    #[prost(message, repeated, tag = "10")]
+    pub written: ::prost::alloc::vec::Vec<WrittenKey>,
+}
+/// A sample of the recent writes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WrittenKey {
+    /// The key, truncated to 256 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The number of writes that this one stands for.
+    #[prost(uint64, tag = "2")]
+    pub writes: u64,
+    #[prost(uint64, tag = "3")]
+    pub ago_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnlistedMember {
+    #[prost(string, tag = "1")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// A key that has a lease, or that is first in the queue of a lock or an election.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyClaim {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub lease: i64,
+    /// The granted TTL of the lease, in seconds.
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+    #[prost(int64, tag = "4")]
+    pub create_revision: i64,
+    /// Whether the key is in a queue, behind another key.
+    #[prost(bool, tag = "5")]
+    pub is_waiting: bool,
+    /// The connection that was the last to grant or renew the lease. Unset if no member knows one.
+    #[prost(message, optional, tag = "6")]
+    pub renewer: ::core::option::Option<ClientInfo>,
+    #[prost(uint64, tag = "7")]
+    pub renewed_ago_ms: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WitnessStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -701,6 +838,29 @@ pub mod inspect_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quoinpb.Inspect", "AuthenticateLocally"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the client connections of every member that responds to this one. Requires the `root`
+        /// role, and needs no quorum.
+        pub async fn clients(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClientsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ClientsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/quoinpb.Inspect/Clients");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quoinpb.Inspect", "Clients"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -36,6 +36,10 @@ impl<T> Slab<T> {
         self.values.len() - 1
     }
 
+    pub(super) fn get(&self, number: usize) -> Option<&T> {
+        self.values.get(number)?.as_ref()
+    }
+
     pub(super) fn get_mut(&mut self, number: usize) -> Option<&mut T> {
         self.values.get_mut(number)?.as_mut()
     }

@@ -30,7 +30,7 @@ pub(crate) use self::queries::{DOWNGRADE_PATH, VersionBody, member_lists};
 
 /// Timeout of a `GET` request, including the dial.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum size of a response body.
+/// Default maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of addresses used per host name.
 const ADDRESSES_MAX: usize = 64;
@@ -126,7 +126,9 @@ impl<'a> PeerPort<'a> {
             // The connection's errors reach the pending request.
             let driver = tokio::spawn(connection).abort_handle();
             let dialer = self.dialer.clone();
-            Ok(RequestConnection { sender, dialer, url: self.url.to_owned(), driver })
+            let url = self.url.to_owned();
+            let response_bytes_max = RESPONSE_BYTES_MAX;
+            Ok(RequestConnection { sender, dialer, url, driver, response_bytes_max })
         })
     }
 }
@@ -193,6 +195,7 @@ pub(crate) struct RequestConnection {
     dialer: Dialer,
     url: String,
     driver: AbortHandle,
+    pub(crate) response_bytes_max: usize,
 }
 
 impl RequestConnection {
@@ -210,7 +213,7 @@ impl RequestConnection {
         self.dialer.prepare(&mut request, &self.url);
 
         let (head, body) = self.sender.send_request(request).await.map_err(broken)?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(broken)?;
+        let body = Limited::new(body, self.response_bytes_max).collect().await.map_err(broken)?;
         Ok(PeerResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
     }
 }

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quoin_api::etcdserverpb::LeaseTimeToLiveResponse;
@@ -20,7 +20,7 @@ use quoin_node::life::Departure;
 use quoin_node::{LeaderLink, RetiredRecord, SnapshotToSend};
 use quoin_peer::{
     BoxFuture, HISTORY_PATH, Inbound, LeaseRejection, LeaseRequest, MessageRejected, SnapshotBody,
-    SnapshotOffer, Transport, entry_bytes,
+    SnapshotOffer, Transport, entry_bytes, plain_text,
 };
 use quoin_raft::{Message, NodeId, WitnessRequest};
 use quoin_runtime::{Input, NodeHandle, PeerNetwork, ReceiveError};
@@ -30,6 +30,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, SetOnce};
 
 use crate::autopilot::{self, Autopilot, PilotEffects};
+use crate::client_lists::{self, ClientLists};
 use crate::health::member_report;
 use crate::health::member_states::MemberStates;
 use crate::integrity::hash_kv;
@@ -67,6 +68,8 @@ pub struct Peers {
     autopilot: OnceLock<Arc<Autopilot>>,
     /// Serves requests for this member's state.
     states: OnceLock<Arc<MemberStates>>,
+    /// Serves requests for this member's clients.
+    clients: OnceLock<ClientLists>,
     /// Compares this member with the other nodes.
     pub monitor: Arc<StateMonitor>,
     snapshot_rate: SendRate,
@@ -108,6 +111,7 @@ impl Peers {
             changes: Mutex::default(),
             autopilot: OnceLock::new(),
             states: OnceLock::new(),
+            clients: OnceLock::new(),
             monitor,
             snapshot_rate,
             run_id: RandomState::new().build_hasher().finish(),
@@ -143,6 +147,11 @@ impl Peers {
     /// Reports this member's state from `states` to the peers that ask for it.
     pub fn serve_states(&self, states: Arc<MemberStates>) {
         self.states.get_or_init(|| states);
+    }
+
+    /// Lists this member's clients to the peers that ask for them.
+    pub fn serve_clients(&self, clients: ClientLists) {
+        self.clients.get_or_init(|| clients);
     }
 
     /// Runs the rounds of the autopilot, if [`Self::connect`] has been called.
@@ -430,11 +439,16 @@ impl Inbound for Peers {
         let member = Arc::clone(&self.member);
         let pilot = self.autopilot.get().cloned();
         let states = self.states.get().cloned();
+        let clients = self.clients.get().cloned();
         let monitor = Arc::clone(&self.monitor);
 
         Box::pin(async move {
             match request.uri().path() {
                 autopilot::PATH => Some(pilot?.reply(request).await),
+                client_lists::PATH => Some(match clients {
+                    Some(clients) => clients.reply(request).await,
+                    None => plain_text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting"),
+                }),
                 DOWNGRADE_PATH => Some(downgrade::reply(&member, request.method()).await),
                 hash_kv::PATH => Some(hash_kv::reply(&member, request).await),
                 member_report::PATH => Some(states?.reply(request.method())),
