@@ -201,6 +201,7 @@ rpcs! {
         MemberStates "MemberStates" Unary User Read Learner Early Audit ["quoin/member-states"];
         AuthenticateLocally "AuthenticateLocally" Unary Anyone Read Learner Early Audit
             ["quoin/authenticate"];
+        Clients "Clients" Unary Root Read Learner Ready Audit ["quoin/clients"];
     }
     "quoinpb.History" {
         Histories "Histories" Unary Anyone Read Learner Early Audit [];

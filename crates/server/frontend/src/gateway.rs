@@ -152,9 +152,9 @@ where
     *call.version_mut() = Version::HTTP_2;
     *call.headers_mut() = headers;
 
-    // Keep only the address. As in etcd, a client certificate does not authenticate a gateway call.
-    let remote = head.extensions.get::<Caller>().and_then(|caller| caller.remote);
-    call.extensions_mut().insert(Caller { remote, ..Caller::default() });
+    // As in etcd, a client certificate does not authenticate a gateway call.
+    let caller = head.extensions.get::<Caller>().map(Caller::anonymous);
+    call.extensions_mut().insert(caller.unwrap_or_default());
     call.extensions_mut().insert(call::FromGateway);
     if let Some(connection) = connection {
         call.extensions_mut().insert(connection);

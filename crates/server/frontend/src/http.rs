@@ -137,8 +137,8 @@ where
             _ => match checks::handle(exporter, request.method(), request.uri()).await {
                 Some(result) => result.map(Body::new),
                 None => {
-                    let remote = request.extensions().get().and_then(|it: &Caller| it.remote);
-                    v2.handle(&V2Guards(services), &path, remote, request).await
+                    let caller = &request.extensions().get::<Caller>().cloned().unwrap_or_default();
+                    v2.handle(&V2Guards { services, caller }, &path, caller.remote, request).await
                 }
             },
         }
@@ -187,7 +187,7 @@ pub(crate) async fn try_v2_fast_path(
         return None;
     }
 
-    let guards = V2Guards(services);
+    let guards = V2Guards { services, caller };
     let mut result =
         v2.try_fast_path(&guards, caller.remote, method, target, headers, body).await?;
     if let FastPathResponse::Response(response) = &mut result {

@@ -41,7 +41,7 @@ const STATUS_CONFIRM_WAIT: Duration = Duration::from_millis(500);
 /// snapshot holds one state.
 pub(super) fn is_single_read(rpc: Rpc) -> bool {
     rpc.is_served_early()
-        || matches!(rpc, Rpc::Snapshot | Rpc::RangeStream)
+        || matches!(rpc, Rpc::Snapshot | Rpc::RangeStream | Rpc::Clients)
         || matches!(rpc, Rpc::Browse | Rpc::Search | Rpc::RevisionAt | Rpc::RevisionTimes)
 }
 
@@ -185,6 +185,10 @@ impl Services {
 
         // The audit record names the user that the call was authorized as.
         quoin_runtime::audit::update(|record| record.user(&user.name));
+        let has_login = caller.token.is_some() || caller.password_user.is_some();
+        if has_login && let Some(client) = &caller.client {
+            client.note_user(&user.name);
+        }
         Ok(user)
     }
 

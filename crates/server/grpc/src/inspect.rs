@@ -4,6 +4,7 @@
 //! is kept between pages, so a stalled client does not pin a view.
 
 pub(super) mod browse;
+pub(super) mod clients;
 pub(super) mod members;
 pub(super) mod times;
 

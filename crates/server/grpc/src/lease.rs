@@ -37,7 +37,11 @@ pub(super) async fn grant(
     let _charge = services.charge(LEASE_COST).await?;
     let lease_grant = Some(request);
     let request = InternalRaftRequest { lease_grant, ..Default::default() };
-    services.propose(services.with_auth_header(&caller, request)?).await
+    let granted: LeaseGrantResponse =
+        services.propose(services.with_auth_header(&caller, request)?).await?;
+
+    services.record_renewal(&caller, granted.id);
+    Ok(granted)
 }
 
 /// Proposes a revoke. One in-flight revoke per lease is exempt from the user's rate limit, so that

@@ -15,6 +15,7 @@
 //! - Reading requests: `messages`, `requests`, `partial_requests`.
 //! - Compression and response encoding: `compression`, `encoded`.
 //! - Metrics and logs: `observed`, `rpc_metrics`, `stats`, `slow_reads`, `audit`.
+//! - The record of each connection: `clients`.
 //! - The storage quota and per-user or per-prefix limits: `quota`, `limits`.
 //! - The wall-clock times of revisions: `revision_times`.
 //! - Yielding to other connections: `yielding`.
@@ -25,6 +26,7 @@ mod access;
 mod audit;
 mod auth;
 pub mod call;
+pub mod clients;
 mod cluster;
 mod compression;
 mod election;
@@ -69,7 +71,7 @@ use quoin_api::etcdserverpb::{
     LeaseGrantResponse, LeaseRevokeResponse, ResponseHeader,
 };
 use quoin_auth::Authenticator;
-use quoin_cluster::{LeaseRouter, MemberChanges, MemberStates, StateMonitor};
+use quoin_cluster::{ClientLists, LeaseRouter, MemberChanges, MemberStates, StateMonitor};
 use quoin_config::Config;
 use quoin_log as log;
 use quoin_runtime::NodeHandle;
@@ -77,6 +79,7 @@ use quoin_store::EntryReply;
 use tokio::sync::watch as watched;
 use tonic::Status;
 
+use crate::clients::{ClientRecord, ClientRegistry};
 use crate::quota::{Quota, QuotaGuard, QuotaRejection, StoreSize};
 
 pub use inspect::times::RevisionSampler;
@@ -109,6 +112,10 @@ pub struct Services {
     pub changes: MemberChanges,
     /// Collects the state of every member.
     pub member_states: Arc<MemberStates>,
+    /// Records the activity of this member's clients.
+    pub clients: Arc<ClientRegistry>,
+    /// Lists the clients of every member.
+    pub client_lists: ClientLists,
     /// Knows the nodes that conflict with this member's history.
     pub monitor: Arc<StateMonitor>,
     /// The wall-clock times of revisions.
@@ -124,6 +131,8 @@ pub struct Services {
 pub struct Caller {
     /// The client's address.
     pub remote: Option<SocketAddr>,
+    /// The record of the client's connection.
+    pub client: Option<Arc<ClientRecord>>,
     /// The auth token that the client received from `Authenticate`.
     pub token: Option<Arc<str>>,
     /// The common name of the client certificate, if certificate authentication applies.
@@ -160,7 +169,17 @@ impl Caller {
             if headers.contains_key(GATEWAY) { None } else { self.common_name.clone() };
         let adds_replica = headers.contains_key(quoin_api::replica::READ_REPLICA);
         let hold = out_of_touch::hold_of(headers);
-        Self { remote: self.remote, token, common_name, adds_replica, hold, ..Self::default() }
+        Self { token, common_name, adds_replica, hold, ..self.anonymous() }
+    }
+
+    /// Returns a caller on the same connection, without credentials.
+    pub fn anonymous(&self) -> Self {
+        Self { remote: self.remote, client: self.client.clone(), ..Self::default() }
+    }
+
+    /// Counts a request on one of the caller's streams.
+    fn count_message(&self) {
+        self.client.as_deref().inspect(|client| client.count_message());
     }
 }
 

@@ -100,7 +100,10 @@ impl LocalClient {
         let Self { services, caller } = self;
         let has_values = targets.iter().any(|target| !target.deletions_only);
         let user = has_values.then(|| watcher_name(services, caller, &services.member.view()));
-        InternalWatch::open(&services.watch, user.transpose()?.as_deref(), targets, requires_leader)
+        let user = user.transpose()?;
+        // A contender that waits for a deletion is listed with its claim.
+        let client = caller.client.clone().filter(|_| has_values);
+        InternalWatch::open(&services.watch, user.as_deref(), client, targets, requires_leader)
     }
 
     fn caller(&self) -> Caller {

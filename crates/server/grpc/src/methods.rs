@@ -13,7 +13,7 @@ use quoin_api::etcdserverpb::request_op::Request;
 use quoin_api::etcdserverpb::*;
 use quoin_api::healthpb::{HealthCheckRequest, HealthCheckResponse};
 use quoin_api::quoinpb::{
-    BrowseRequest, SearchRequest, UsageRequest, WatchedRequest, WitnessSetRequest,
+    BrowseRequest, ClientsRequest, SearchRequest, UsageRequest, WatchedRequest, WitnessSetRequest,
 };
 use quoin_api::rpc::{Rpc, unknown_path_message};
 use quoin_api::v3electionpb::{
@@ -181,6 +181,8 @@ handlers! {
         MemberStates => inspect::members::states, name_only;
         AuthenticateLocally => inspect::members::authenticate,
             fields(AuthenticateRequest, |record, it| record.text("name", it.name));
+        Clients => inspect::clients::clients, fields(ClientsRequest, |record, it|
+            record.text("prefix", inspect::clients::scope_of(it)));
         Assess => inspect::members::assess, name_only;
         Histories => inspect::members::histories, name_only;
         WitnessStatus => witness::status, name_only;

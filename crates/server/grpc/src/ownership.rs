@@ -302,7 +302,7 @@ pub(super) fn oldest(prefix: &Bytes) -> RangeRequest {
 }
 
 /// Formats a lease ID as it appears in a claim's key: signed hexadecimal.
-fn hexadecimal(lease: i64) -> String {
+pub(crate) fn hexadecimal(lease: i64) -> String {
     let sign = if lease < 0 { "-" } else { "" };
     format!("{sign}{:x}", lease.unsigned_abs())
 }

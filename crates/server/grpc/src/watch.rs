@@ -63,7 +63,7 @@ where
     let requires_leader = requires_leader(request.headers());
     let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
     let caller = caller.with_token_of(request.headers());
-    let id = match shard.open(requires_leader, caller.resumes_streams()) {
+    let id = match shard.open(requires_leader, caller.resumes_streams(), caller.client.clone()) {
         Ok(id) => id,
         Err(status) => return status_response(status),
     };
@@ -170,6 +170,7 @@ where
             }
             match requests.poll(context) {
                 Poll::Ready(Some(Ok(request))) => {
+                    self.caller.count_message();
                     let mut audit = RpcAudit::for_watch(&self.services, &self.caller, &request);
                     match authorize(&self.services, &self.caller, &request) {
                         Err(error) => {

@@ -6,7 +6,10 @@ use quoin_api_v2::{GuardFuture, QuotaCharge, RequestGuards};
 use quoin_grpc::{Caller, Services};
 use quoin_store::RequestUser;
 
-pub(super) struct V2Guards<'a>(pub(super) &'a Services);
+pub(super) struct V2Guards<'a> {
+    pub(super) services: &'a Services,
+    pub(super) caller: &'a Caller,
+}
 
 impl RequestGuards for V2Guards<'_> {
     /// Authenticates a v2 request as a v3 user: by the name and password in `password`, or else by
@@ -16,29 +19,31 @@ impl RequestGuards for V2Guards<'_> {
         request: &'a Parts,
         password: Option<(String, String)>,
     ) -> GuardFuture<'a, RequestUser> {
-        let services = self.0;
+        let Self { services, caller } = self;
         Box::pin(async move {
             if let Some((name, password)) = password {
                 let view = services.member.view();
                 let checked = services.auth.check_password(view.auth(), &name, &password).await;
-                return checked.map(|auth_revision| RequestUser { name, auth_revision });
+                let auth_revision = checked?;
+                caller.client.as_deref().inspect(|client| client.note_user(&name));
+                return Ok(RequestUser { name, auth_revision });
             }
 
-            let caller = request.extensions.get::<Caller>().cloned().unwrap_or_default();
             services.authenticated(&caller.with_token_of(&request.headers)).await
         })
     }
 
     /// Counts a v2 request against the user's rate limit, and fails if it is exceeded.
     fn throttle(&self, user: &RequestUser) -> Result<(), Error> {
-        self.0.throttle(user)
+        self.services.throttle(user)
     }
 
     /// Reserves `bytes` of the storage quota for a v2 write, until the result is dropped.
     fn charge(&self, bytes: i64) -> GuardFuture<'_, QuotaCharge<'_>> {
-        let services = self.0;
+        let Self { services, caller } = self;
         Box::pin(async move {
             let charge: QuotaCharge<'_> = Box::new(services.charge(bytes).await?);
+            caller.client.as_deref().inspect(|client| client.count_write(bytes.unsigned_abs()));
             Ok(charge)
         })
     }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use quoin_grpc::Caller;
+use quoin_grpc::clients::OpenClient;
+use quoin_grpc::{Caller, Services};
 use quoin_tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
@@ -83,12 +84,16 @@ impl ClientSocket {
         }
     }
 
-    /// Returns the connection's caller. If `uses_cert_auth` is set, the common name of the client
-    /// certificate identifies the user.
-    pub(super) fn caller(&self, uses_cert_auth: bool) -> Caller {
-        let name = if uses_cert_auth { self.stream.client_name() } else { None };
+    /// Lists the connection as a client, and returns its caller. With `--client-cert-auth`, the
+    /// common name of the client certificate identifies the user.
+    pub(super) fn register(&self, services: &Services) -> (OpenClient, Caller) {
+        let name = self.stream.client_name().map(Arc::from);
         let remote = self.stream.peer_addr().ok();
-        Caller { remote, common_name: name.map(Arc::from), ..Caller::default() }
+        let open = services.clients.open(remote, name.clone());
+
+        let client = Some(Arc::clone(&open));
+        let common_name = name.filter(|_| services.config.client_cert_auth);
+        (open, Caller { remote, client, common_name, ..Caller::default() })
     }
 
     /// Reads into the thread's shared buffer. Returns the number of bytes read, or 0 at EOF.

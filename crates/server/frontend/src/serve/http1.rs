@@ -24,6 +24,7 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Body as HttpBody;
 use quoin_api_v2::{FastPathResponse, V2KeyResponse};
 use quoin_grpc::Caller;
+use quoin_grpc::clients::OpenClient;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_http_codec::http1::{
     self, BodyFraming, Expectation, HeadError, RequestHead, ResponseHead,
@@ -61,6 +62,7 @@ pub(super) struct Http1Connection {
     input: Vec<u8>,
     /// Response bytes that have not been written yet.
     output: Vec<u8>,
+    client: OpenClient,
     caller: Caller,
     /// This connection's budget for partially received requests.
     request_budget: Arc<ConnectionBudget>,
@@ -78,8 +80,16 @@ impl Http1Connection {
     /// Wraps a socket on which HTTP/1 was detected.
     pub(super) fn new(socket: ClientSocket, router: Arc<Router>) -> Self {
         let request_budget = router.partial_requests.connection();
-        let caller = socket.caller(router.config.client_cert_auth);
-        Self { socket, router, input: Vec::new(), output: Vec::new(), caller, request_budget }
+        let (client, caller) = socket.register(&router.services);
+        Self {
+            socket,
+            router,
+            input: Vec::new(),
+            output: Vec::new(),
+            client,
+            caller,
+            request_budget,
+        }
     }
 
     /// Serves requests until either side closes the connection, or until shutdown finds it idle.
@@ -170,6 +180,7 @@ impl Http1Connection {
 
     /// Serves one request. Returns whether the connection can be reused.
     async fn serve_request(&mut self, head: RequestHead) -> io::Result<bool> {
+        self.client.count_request(&head.headers);
         let method = head.method.clone();
         let version = head.version;
         let keeps_alive = head.keeps_alive;
@@ -461,6 +472,7 @@ impl Http1Connection {
             self.flush().await?;
             let mut rest = chunk;
             while !rest.is_empty() {
+                self.client.set_unsent(rest.len());
                 let write = |context: &mut Context<'_>| {
                     Pin::new(&mut self.socket).poll_write(context, rest)
                 };
@@ -492,12 +504,14 @@ impl Http1Connection {
 
     fn poll_flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.output.is_empty() {
+            self.client.set_unsent(self.output.len());
             let count = ready!(Pin::new(&mut self.socket).poll_write(context, &self.output))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.output.drain(..count);
         }
+        self.client.set_unsent(0);
         // The TLS layer may still hold buffered data.
         Pin::new(&mut self.socket).poll_flush(context)
     }

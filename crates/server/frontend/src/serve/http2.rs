@@ -33,6 +33,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use quoin_api::rpc::Rpc;
 use quoin_grpc::call::is_grpc_type;
+use quoin_grpc::clients::OpenClient;
 use quoin_grpc::partial_requests::ConnectionBudget;
 use quoin_grpc::yielding::yield_to_sockets;
 use quoin_http_codec::frame::reset_streams;
@@ -81,6 +82,7 @@ pub(super) enum Http2Error {
 /// An HTTP/2 connection and its in-flight RPCs.
 pub(super) struct Http2Connection {
     socket: ClientSocket,
+    client: OpenClient,
     shared: Arc<SharedConnection>,
     router: Arc<Router>,
     calls: FuturesUnordered<RunningRpc>,
@@ -149,10 +151,11 @@ impl Http2Connection {
         let timer = Box::pin(tokio::time::sleep_until(started));
         let unsent = UnsentBytes::new(&router.rpc_limiter);
         let request_budget = router.partial_requests.connection();
-        let caller = socket.caller(router.config.client_cert_auth);
+        let (client, caller) = socket.register(&router.services);
 
         Self {
             socket,
+            client,
             shared: Arc::new(SharedConnection::new(connection, Arc::clone(&router), caller)),
             router,
             calls: FuturesUnordered::new(),
@@ -245,6 +248,7 @@ impl Http2Connection {
         let streams = connection.open_streams().saturating_sub(self.calls.len());
         let unsent = connection.waiting_bytes() + streams * STREAM_OVERHEAD_BYTES;
         connection.set_waiting_max(self.unsent.count(unsent));
+        self.client.set_unsent(connection.waiting_bytes() + connection.output().len());
     }
 
     /// Runs read, poll and write turns until the connection is idle, closes, or has to yield.
@@ -379,6 +383,7 @@ impl Http2Connection {
             match event {
                 Http2Event::Request { stream, head, is_end } => {
                     self.is_muted = false;
+                    self.client.count_request(&head.headers);
                     if !self.router.rpc_limiter.try_acquire(state.connection.open_streams()) {
                         state.connection.reset(stream, Http2ErrorCode::RefusedStream);
                         continue;

@@ -36,6 +36,7 @@ use crate::stats::RpcStats;
 use crate::{Caller, Reply, Services};
 
 /// The event that a request must wait for before its next stage.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 pub enum KvStep {
     /// A read index or a committed entry.
     Submit(Submission),
@@ -314,7 +315,7 @@ fn propose(
     let mut proposal = services.member.kv_proposal(request, user, caller.remote);
     proposal.is_audited = stats.audit.is_open();
     proposal.is_retried = caller.hold.is_some();
-    let write = KvWrite { stats, proposal, cost };
+    let write = KvWrite { stats, proposal, cost, client: caller.client.clone() };
     match services.member.check_size(&write.proposal) {
         Ok(()) => KvStep::Submit(Submission(Submitted::Write(write))),
         Err(error) => write.complete_with(services, Err(error)).respond(services).into(),

@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::large_reads::{InlineOutcome, ResponseSource};
 use crate::Services;
+use crate::clients::ClientRecord;
 use crate::encoded::{KvResponse, KvResult};
 use crate::preflight::proposal_status;
 use crate::stats::RpcStats;
@@ -21,6 +22,7 @@ pub(super) struct KvWrite {
     pub(super) proposal: EncodedProposal,
     /// The reserved bytes, which are released when the outcome is known.
     pub(super) cost: i64,
+    pub(super) client: Option<Arc<ClientRecord>>,
 }
 
 /// A write whose outcome is known and audited, but whose response is not built yet.
@@ -55,6 +57,9 @@ impl KvWrite {
         services.quota.release(self.cost);
         self.stats.allowance.settle(services);
         self.stats.audit.end_write(&self.proposal, &reply);
+        if let (Some(client), Ok(reply)) = (&self.client, &reply) {
+            services.record_write(client, &self.proposal, reply);
+        }
         CompletedWrite { write: self, reply }
     }
 

@@ -152,6 +152,11 @@ where
                 state.slots.pop_front();
                 state.first += 1;
                 state.waits_since = None;
+                drop(state);
+
+                if let Ok(renewed @ LeaseKeepAliveResponse { ttl: 1.., .. }) = &result {
+                    this.queue.services.record_renewal(&this.queue.caller, renewed.id);
+                }
                 Poll::Ready(Some(result))
             }
             None if this.requests.is_none() => Poll::Ready(None),
@@ -182,6 +187,7 @@ impl RenewalQueue {
         // Unlock first, because a rejected renewal calls `complete` synchronously.
         drop(state);
 
+        self.caller.count_message();
         let member = &self.services.member;
         let audit = RpcAudit::for_lease(&self.services, &self.caller, "LeaseKeepAlive", id);
         if let Err(error) = self.authorize(id) {

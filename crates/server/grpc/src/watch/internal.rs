@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::shard::{StreamId, WatchShard};
 use crate::Reply;
+use crate::clients::ClientRecord;
 use crate::framing::{PREFIX_BYTES, message_bytes};
 
 /// An internal watch stream, closed on drop.
@@ -39,14 +40,15 @@ pub(crate) struct WatchTarget<'a> {
 impl InternalWatch {
     /// Opens a stream with one watcher per element of `targets`. If `requires_leader` is set, the
     /// stream fails soon after the member loses its leader. A watcher is canceled once `user` may
-    /// not read its keys.
+    /// not read its keys. The watchers are listed as those of `client`.
     pub(crate) fn open(
         shard: &Arc<WatchShard>,
         user: Option<&str>,
+        client: Option<Arc<ClientRecord>>,
         targets: &[WatchTarget<'_>],
         requires_leader: bool,
     ) -> Reply<Self> {
-        let id = shard.open(requires_leader, false)?;
+        let id = shard.open(requires_leader, false, client)?;
         let changes = Self { shard: Arc::clone(shard), id, buffered: BytesMut::new() };
 
         for WatchTarget { key, end, from, deletions_only } in targets {

@@ -26,8 +26,11 @@ use quoin_store::{WatchHub, WatchLimits, WatchOptions, WatchRejection, WatchStat
 use tokio::sync::{Notify, watch};
 use tonic::{Code, Status};
 
+use crate::clients::ClientRecord;
 use crate::out_of_touch::resume_elsewhere;
 use crate::preflight::{LEADERLESS_MAX, withdrawn};
+
+mod client_streams;
 
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
@@ -82,6 +85,8 @@ pub(super) struct StreamId {
 #[derive(Debug)]
 struct ShardStream {
     waker: Option<Waker>,
+    /// The connection that gets its events.
+    client: Option<Arc<ClientRecord>>,
     requires_leader: bool,
     /// Whether its client would resume it at another member.
     is_movable: bool,
@@ -231,8 +236,8 @@ impl WatchShard {
             contact.until(|contact| contact == Contact::Stranded).await;
             let since = Instant::now();
             while contact.get() == Contact::Stranded {
-                // Without a leader, a stream that requires one is about to be closed as on etcd. Its
-                // application would not learn that if the client is cut off with this member.
+                // Without a leader, a stream that requires one is about to be closed as on etcd.
+                // Its application would not learn that if the client is cut off with this member.
                 let has_leader = self.member.leader() != 0;
                 self.streams.lock().set_must_move(|stream| has_leader || !stream.requires_leader);
 
@@ -282,7 +287,12 @@ impl WatchShard {
     }
 
     /// Opens a stream. Fails if the member is shutting down or withdrawn.
-    pub(super) fn open(&self, requires_leader: bool, is_movable: bool) -> Result<StreamId, Status> {
+    pub(super) fn open(
+        &self,
+        requires_leader: bool,
+        is_movable: bool,
+        client: Option<Arc<ClientRecord>>,
+    ) -> Result<StreamId, Status> {
         let opened = self.with_hub(|streams| {
             if streams.is_stopped {
                 return Err(Status::from(Error::Stopped));
@@ -297,6 +307,7 @@ impl WatchShard {
             let id = StreamId { generation: streams.generation, stream };
             let registered = ShardStream {
                 waker: None,
+                client,
                 requires_leader,
                 is_movable,
                 must_move: false,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quoin_api_v2::V2Service;
 use quoin_backup::Shipper;
-use quoin_cluster::{LeaseRouter, MemberStates};
+use quoin_cluster::{ClientLists, LeaseRouter, MemberStates};
 use quoin_config::Config;
 use quoin_frontend::clock::request_timeout;
 use quoin_frontend::exporter::Exporter;
@@ -185,6 +185,12 @@ impl RunningMember {
         let watch = Arc::new(WatchShard::new(&member, &config));
         let limiter = Arc::new(Limiter::new(Arc::clone(&member)));
 
+        let clients = Arc::default();
+        let local = quoin_grpc::clients::lister(&clients, &member, &watch, &response_budget);
+        let dialer = self.transport.dialer().clone();
+        let client_lists = ClientLists::new(Arc::clone(&member), dialer, local);
+        self.peers.serve_clients(client_lists.clone());
+
         Services {
             member,
             config,
@@ -192,6 +198,8 @@ impl RunningMember {
             leases,
             changes: self.changes.clone(),
             member_states,
+            clients,
+            client_lists,
             monitor: Arc::clone(&self.peers.monitor),
             watch,
             times,

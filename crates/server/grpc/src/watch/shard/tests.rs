@@ -47,7 +47,7 @@ fn resumed_streams_wait_for_their_turn() {
     let shard = shard_of(&store);
 
     let resume = |_| {
-        let id = shard.open(false, false).expect("the member is running");
+        let id = shard.open(false, false, None).expect("the member is running");
         let create =
             WatchCreateRequest { key: "a".into(), start_revision: 1, ..Default::default() };
         shard.request(
@@ -76,7 +76,7 @@ fn resumed_streams_wait_for_their_turn() {
 fn hub_panic_fails_its_streams_and_allows_new_ones() {
     let shard = shard();
     let old: Vec<StreamId> =
-        (0..3).map(|_| shard.open(false, false).expect("the member is running")).collect();
+        (0..3).map(|_| shard.open(false, false, None).expect("the member is running")).collect();
     shard.request(old[0], None, create());
     assert!(matches!(poll(&shard, old[0]), Poll::Ready(Ok(_))));
     for id in &old {
@@ -84,7 +84,7 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
     }
     assert_eq!(shard.with_hub(|_| -> usize { panic!("an invariant broke") }), None);
 
-    let new = shard.open(false, false).expect("the hub was replaced");
+    let new = shard.open(false, false, None).expect("the hub was replaced");
     shard.request(new, None, create());
     assert!(matches!(poll(&shard, new), Poll::Ready(Ok(_))));
     // Old streams must not affect the new hub, even if their IDs collide with new ones.
