@@ -8,6 +8,7 @@
 //! - The client backs off briefly after each round of attempts on a quorum of the endpoints.
 
 use std::error::Error as _;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,13 +20,22 @@ use quoin_api::etcdserverpb as pb;
 use quoin_api::rpc::Rpc;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::client::Grpc;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::{Code, Request, Status};
 
 use crate::connection::{EndpointConnection, Unprocessed};
 use crate::credentials::TOKEN;
 use crate::pool::Pool;
 use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
+
+const LIBRARY: &str = concat!("quoin-client/", env!("CARGO_PKG_VERSION"));
+static USER_AGENT: OnceLock<AsciiMetadataValue> = OnceLock::new();
+
+/// Adds the name of one of quoin's programs to the user agent, unless a request was already sent.
+#[doc(hidden)]
+pub fn name_program(name: &'static str) {
+    USER_AGENT.get_or_init(|| format!("{name} {LIBRARY}").parse().expect("a name is ASCII"));
+}
 
 /// The maximum number of attempts per RPC.
 pub(crate) const MAX_ATTEMPTS: u32 = 100;
@@ -287,11 +297,13 @@ impl Client {
         Ok(request)
     }
 
-    /// Wraps `message` in a request with the API version and auth token metadata.
+    /// Wraps `message` in a request with the API version, the user agent and the auth token.
     pub(crate) fn with_metadata<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let version = MetadataValue::from_static(API_VERSION);
         request.metadata_mut().insert("client-api-version", version);
+        let agent = USER_AGENT.get_or_init(|| MetadataValue::from_static(LIBRARY));
+        request.metadata_mut().insert("user-agent", agent.clone());
         self.token.attach(&mut request);
         request
     }

@@ -1,16 +1,17 @@
 //! RPCs of quoin's `quoinpb.Inspect` service. etcd and gRPC proxies return `Unimplemented`.
 
 use bytes::Bytes;
+use futures_util::future::select_ok;
 use quoin_api::quoinpb::{
-    AssessResponse, BrowseRequest, BrowseResponse, HistoriesRequest, HistoriesResponse,
-    MemberStatesRequest, MemberStatesResponse, RevisionAtRequest, RevisionAtResponse,
-    RevisionTimesRequest, RevisionTimesResponse, SearchRequest, SearchResponse, UsageRequest,
-    UsageResponse, WatchedRequest, WatchedResponse,
+    AssessResponse, BrowseRequest, BrowseResponse, ClientsRequest, ClientsResponse,
+    HistoriesRequest, HistoriesResponse, MemberStatesRequest, MemberStatesResponse,
+    RevisionAtRequest, RevisionAtResponse, RevisionTimesRequest, RevisionTimesResponse,
+    SearchRequest, SearchResponse, UsageRequest, UsageResponse, WatchedRequest, WatchedResponse,
 };
 use quoin_api::rpc::Rpc;
 
 use crate::call::Method;
-use crate::{Client, Error};
+use crate::{Client, Code, Error};
 
 impl Client {
     /// Returns one page of key counts and sizes, grouped by directory.
@@ -25,6 +26,23 @@ impl Client {
         let method = Method::of(Rpc::Watched);
         let pool = self.pool_of(endpoint)?;
         self.unary(&pool, method, WatchedRequest { prefix }).await
+    }
+
+    /// Lists the client connections of all members. One of the endpoints must run quoin.
+    pub async fn clients(&self, request: ClientsRequest) -> Result<ClientsResponse, Error> {
+        let method = Method::of(Rpc::Clients);
+        let unknown = match self.unary(&self.pool, method, request.clone()).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => error,
+            response => return response,
+        };
+
+        let request = &request;
+        let asked = self.options.endpoints.iter().map(|endpoint| {
+            Box::pin(
+                async move { self.unary(&*self.pool_of(endpoint)?, method, request.clone()).await },
+            )
+        });
+        select_ok(asked).await.map(|(response, _)| response).map_err(|_: Error| unknown)
     }
 
     /// Returns one page of a directory's entries.

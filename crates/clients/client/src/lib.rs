@@ -121,6 +121,8 @@ pub use tonic::Code;
 pub use transaction::{Condition, Op, Transaction, TxnOutcome};
 pub use watch::{Watch, WatchUpdate, Watcher};
 
+#[doc(hidden)]
+pub use call::name_program;
 pub use options::{Addresses, FailedAttempt, Observer, Options};
 
 /// The API version that this client sends in the metadata of every request.

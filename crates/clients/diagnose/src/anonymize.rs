@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::{CtlTarget, Observed};
+use crate::{ClientStats, CtlTarget, Observed};
 
 /// The conventional separator between key segments.
 const SEPARATOR: u8 = b'/';
 
 impl Observed {
-    /// Returns the observation with every key anonymized, and without the user's settings.
+    /// Returns the observation with every key anonymized, and without the user's settings and the
+    /// clients' names.
     pub(crate) fn anonymized(mut self) -> Self {
         self.target = CtlTarget::default();
 
@@ -16,6 +17,12 @@ impl Observed {
         let hot = self.writes.as_mut().and_then(|writes| writes.hot.as_mut());
         if let Some(hot) = hot {
             hot.prefix = names.anonymize(&hot.prefix);
+            hot.client.clear();
+        }
+        if let Some(ClientStats { busiest, most_connected, stalled, .. }) = &mut self.clients {
+            for client in stalled.iter_mut().chain([busiest, most_connected]) {
+                "a client".clone_into(&mut client.name);
+            }
         }
         for value in self.values.iter_mut().flat_map(|values| &mut values.largest) {
             value.key = names.anonymize(&value.key);

@@ -5,6 +5,7 @@
 
 mod autopilot;
 mod backups;
+mod clients;
 mod disk;
 mod health;
 mod held_version;
@@ -27,7 +28,7 @@ use crate::{Finding, FindingKind, Observed};
 /// Runs all checks and returns the findings, unordered. If the quorum is lost, drops the
 /// remediation steps that need one.
 pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
-    const CHECKS: [fn(&Observed) -> Vec<Finding>; 39] = [
+    const CHECKS: [fn(&Observed) -> Vec<Finding>; 41] = [
         members::foreign,
         histories::conflict,
         histories::stale_v2,
@@ -62,6 +63,8 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
         load::limits,
         migration::limits,
         load::hot_prefix,
+        clients::flooding,
+        clients::stalled,
         load::watchers,
         load::requests,
         backups::stale,

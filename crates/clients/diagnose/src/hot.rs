@@ -27,6 +27,8 @@ pub struct HotPrefix {
     pub count: u64,
     /// The program that made most of the changes, if Kubernetes object metadata identifies it.
     pub writer: String,
+    /// The client that made most of the changes, if a member knows it.
+    pub client: String,
 }
 
 impl WriteStats {
@@ -48,7 +50,7 @@ impl WriteStats {
 
         // A prefix made only of separators, such as `/`, identifies nothing.
         let is_meaningful = prefix.iter().any(u8::is_ascii_alphanumeric);
-        let hot = HotPrefix { prefix, count: inside, writer: String::new() };
+        let hot = HotPrefix { prefix, count: inside, writer: String::new(), client: String::new() };
         Self { seconds, count, hot: is_meaningful.then_some(hot) }
     }
 }

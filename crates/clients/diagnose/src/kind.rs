@@ -86,8 +86,12 @@ kind_table! {
     UnknownAlarm => Warning Health [];
     /// The database is close to its quota.
     QuotaNear => Warning Detail [];
+    /// One client causes most of a high load.
+    BusyClient => Advice Detail [];
+    /// A client does not read its responses.
+    StalledClient => Warning Detail [];
     /// Watchers are lagging behind the current revision.
-    WatchersBehind => Warning Detail [];
+    WatchersBehind => Warning Detail [StalledClient];
     /// Most writes go to one key prefix.
     HotPrefix => Warning Detail [];
     /// Some values are larger than is advisable for etcd.
@@ -99,7 +103,7 @@ kind_table! {
     /// The network between members has high latency or packet loss.
     SlowNetwork => Warning Detail [];
     /// A member is close to a limit on connections, open files or requests.
-    LimitNear => Warning Detail [];
+    LimitNear => Warning Detail [BusyClient];
     /// A voter responds, but could not take part in a failover.
     VoterImpaired => Warning Health [DiskFull, SlowDisk, BrokenLink, SlowNetwork];
     /// A learner or a read replica responds, but cannot store entries or reach the leader.
@@ -129,7 +133,8 @@ kind_table! {
     ForgottenLeases => Warning Detail [];
     /// Requests are slow.
     SlowRequests => Warning Detail
-        [HotPrefix, LargeValue, SlowDisk, BrokenLink, SlowNetwork, QuorumLost, NoLeader];
+        [BusyClient, HotPrefix, LargeValue, SlowDisk, BrokenLink, SlowNetwork, QuorumLost,
+         NoLeader];
     /// Requests are failing.
     FailingRequests => Warning Detail
         [NoSpace, SlowDisk, BrokenLink, SlowNetwork, LimitNear, QuorumLost, NoLeader];

@@ -10,12 +10,13 @@
 //! - `etcdctl status`, `etcdctl diagnose` and the console take their verdict from
 //!   [`Finding::affects_health`]. No such finding needs the samples that only `diagnose` takes.
 //! - A finding is listed after the findings that caused it.
-//! - The bug report bundle contains no values and no key names.
+//! - The bug report bundle contains no values, and no names of keys or clients.
 //!
 //! This crate does no I/O and reads no clock. `etcdctl` and the console collect the observations.
 
 mod anonymize;
 mod checks;
+mod clients;
 mod english;
 mod finding;
 mod health;
@@ -34,6 +35,7 @@ mod target;
 mod tests;
 
 pub use checks::HeldVersion;
+pub use clients::{ClientShare, ClientStats, host_of, per_second, rank_clients, user_of};
 pub use finding::{Finding, RemediationStep};
 pub use health::QuorumState;
 pub use hot::{HotPrefix, WriteStats};

@@ -9,7 +9,7 @@ use quoin_api::quoinpb::WitnessStatusResponse;
 use quoin_health::{HealthEvidence, Obstacle};
 use serde::{Serialize, Serializer};
 
-use crate::{CtlTarget, ScrapedMetrics, ValueStats, WriteStats};
+use crate::{ClientStats, CtlTarget, ScrapedMetrics, ValueStats, WriteStats};
 
 /// All data collected from a cluster for a diagnosis.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -39,6 +39,8 @@ pub struct Observed {
     pub leases: Option<u64>,
     /// The writes seen during the observation.
     pub writes: Option<WriteStats>,
+    /// The clients that stand out, if a member lists them.
+    pub clients: Option<ClientStats>,
     /// Size statistics of the values examined.
     pub values: Option<ValueStats>,
     /// The client certificate that the command presents to servers.

@@ -29,6 +29,7 @@ pub(crate) enum CtlAction {
     Complete,
     Edit,
     Top,
+    Clients,
     Diagnose,
     Console,
     MemberAdd,
@@ -105,6 +106,7 @@ impl CtlAction {
                 | Self::Export
                 | Self::Status
                 | Self::Top
+                | Self::Clients
                 | Self::Diagnose
                 | Self::Console
                 | Self::MemberList

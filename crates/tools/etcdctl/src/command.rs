@@ -8,6 +8,7 @@ mod auth;
 mod batch;
 mod check;
 mod child;
+mod clients;
 mod compaction;
 mod complete;
 mod confirm;
@@ -107,6 +108,7 @@ pub(crate) static ROOT: CtlCommand = CtlCommand {
         edit::COMMAND,
         status::COMMAND,
         top::COMMAND,
+        clients::COMMAND,
         diagnose::COMMAND,
         console::COMMAND,
         alarm::COMMAND,
@@ -201,6 +203,7 @@ fn dispatch(invocation: &CtlInvocation) -> Result<(), Exit> {
         CtlAction::Restore => Box::pin(restore::run(invocation)),
         CtlAction::Status => Box::pin(status::run(invocation)),
         CtlAction::Edit => Box::pin(edit::run(invocation)),
+        CtlAction::Clients => Box::pin(clients::run(invocation)),
         CtlAction::Top => Box::pin(top::run(invocation)),
         CtlAction::Diagnose => Box::pin(diagnose::run(invocation)),
         CtlAction::Console => Box::pin(console::run(invocation)),

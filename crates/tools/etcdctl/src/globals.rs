@@ -235,9 +235,7 @@ impl Globals {
         command_timeout: Option<Duration>,
     ) -> Result<Client, quoin_client::Error> {
         let options = Options { endpoints, command_timeout, ..self.options.clone() };
-        let client = Client::connect_preferring_leader(options)?;
-        client.authenticate().await?;
-        Ok(client)
+        self.log_in(Client::connect_preferring_leader(options)?).await
     }
 
     /// Creates a client that can get one member's status even without a quorum. Failed attempts are
@@ -335,7 +333,10 @@ impl Globals {
     ) -> Result<Client, quoin_client::Error> {
         let observer = Observer::new(move |attempt| log::failed_attempt(logger, attempt));
         let options = Options { endpoints, observer: Some(observer), ..self.options.clone() };
-        let client = Client::connect_preferring_leader(options)?;
+        self.log_in(Client::connect_preferring_leader(options)?).await
+    }
+
+    async fn log_in(&self, client: Client) -> Result<Client, quoin_client::Error> {
         match client.authenticate().await {
             Ok(()) => Ok(client),
             // A login is a log entry, which cannot commit without a quorum.

@@ -47,6 +47,7 @@ use action::CtlInvocation;
 pub fn main() -> ExitCode {
     quoin_cli::process::exit_on_signals();
     quoin_cli::process::forbid_core_files();
+    quoin_client::name_program("etcdctl");
     let arguments = std::env::args_os().skip(1).map(OsStringExt::into_vec).collect();
     match run(arguments) {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,7 +1,8 @@
 //! Rewrites each spelling of a prefix to the one that a command defines.
 //!
 //! In etcd's commands, `--prefix` is a switch for the key argument, or takes a value. Every command
-//! that selects keys accepts `--prefix P`, `--prefix=P` and `P --prefix`.
+//! that selects keys accepts `--prefix P`, `--prefix=P` and `P --prefix`. `clients` also
+//! accepts `--key KEY` for its argument, although `--key` is a global flag for TLS.
 //!
 //! Invariant: a missing or empty value is never rewritten, so it cannot come to select all keys.
 
@@ -22,7 +23,9 @@ pub(crate) fn canonical(arguments: Vec<Argument>) -> Vec<Argument> {
     let known = tree::flags_of(&path);
     let action = path.last().expect("a path starts with the root").action;
 
+    let with_key = if action == CtlAction::Clients { key_as_argument(&known, &rest) } else { None };
     let rewritten = match flags::named(&known, PREFIX) {
+        _ if with_key.is_some() => with_key,
         Some(flag) if flag.kind == FlagKind::Bool => as_switch(&known, rest, action),
         Some(_) => as_value(&known, rest, action),
         None => None,
@@ -30,6 +33,25 @@ pub(crate) fn canonical(arguments: Vec<Argument>) -> Vec<Argument> {
     let Some(rest) = rewritten else { return arguments };
     let names = path.iter().skip(1).map(|command| command.name.as_bytes().to_vec());
     names.chain(rest).collect()
+}
+
+/// Turns the last `--key KEY` into an argument, unless it belongs to a `--cert`.
+fn key_as_argument(known: &[&'static Flag], words: &[Argument]) -> Option<Vec<Argument>> {
+    let (options, _) = positions(known, words);
+    let named = |name: &[u8]| -> Vec<usize> {
+        let has_name = |at: &usize| words[*at].split(|byte| *byte == b'=').next() == Some(name);
+        options.iter().copied().filter(has_name).collect()
+    };
+    let at = *named(b"--key").get(named(b"--cert").len()..)?.last()?;
+
+    let mut words = words.to_vec();
+    let key = match words.remove(at).strip_prefix(b"--key=") {
+        Some(key) => key.to_vec(),
+        None if at < words.len() => words.remove(at),
+        None => return None,
+    };
+    words.extend([b"--".to_vec(), key]);
+    Some(words)
 }
 
 /// Turns `--prefix=P` into `--prefix` and a last argument, if the key argument is missing.
@@ -67,7 +89,8 @@ fn as_value(
     let flag = options.into_iter().find(|at| is_bare_prefix(known, &words[*at..]))?;
 
     // The other commands have an argument of their own, or select no keys.
-    let takes_argument = matches!(action, CtlAction::Export | CtlAction::Restore);
+    let takes_argument =
+        matches!(action, CtlAction::Export | CtlAction::Restore | CtlAction::Clients);
     match arguments[..] {
         [argument] if takes_argument && !words[argument].is_empty() => {
             words[argument] = [PREFIX, b"=", &words[argument]].concat();
@@ -142,6 +165,22 @@ mod tests {
                 let line = format!("{name} {spelling}");
                 assert_eq!(prefix_of(&line).as_deref(), Some("/a/"), "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn key_of_clients_is_not_confused_with_that_of_a_certificate() {
+        for (line, key, tls_key) in [
+            ("clients --key /a -w json", Some("/a"), ""),
+            ("--key=-a clients", Some("-a"), ""),
+            ("clients --cert c --key k", None, "k"),
+            ("--cert=c --key=k clients --key /a", Some("/a"), "k"),
+            ("clients /a --key k --cert c", Some("/a"), "k"),
+        ] {
+            let words = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+            let invocation = CtlInvocation::read(&ROOT, canonical(words)).unwrap().unwrap();
+            assert_eq!(invocation.arguments, Vec::from_iter(key.map(str::as_bytes)), "{line}");
+            assert_eq!(invocation.flags.text("key"), tls_key, "{line}");
         }
     }
 

@@ -296,7 +296,10 @@ pub(super) fn hot_prefix(observed: &Observed) -> Vec<Finding> {
         writer => format!(", mostly by {writer}"),
     };
     let (prefix, percent) = (shell_quote(&hot.prefix), share * 100.0);
-    let why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
+    let mut why = vec![format!("{rate:.0} writes per second, {percent:.0}% of all writes{by}")];
+    if !hot.client.is_empty() {
+        why.push(format!("the busiest writer is {}", hot.client));
+    }
     vec![
         Finding::new(FindingKind::HotPrefix, format!("most writes go to {prefix}"), why)
             .ctl(format!("watch --prefix -- {prefix}"), "shows the writes to this prefix")
@@ -321,14 +324,16 @@ pub(super) fn watchers(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
 
-    vec![
-        Finding::new(FindingKind::WatchersBehind, "watchers are not keeping up with writes", why)
-            .fix(
-                "ss -tn state established '( sport = :2379 )'",
-                "on the member's host: clients with bytes in Send-Q are not reading",
-            )
-            .fix("", "restart those clients, or narrow their watches"),
-    ]
+    let what = "watchers are not keeping up with writes";
+    let finding = Finding::new(FindingKind::WatchersBehind, what, why);
+    let finding = match observed.clients {
+        Some(_) => finding.ctl("clients --sort-by=unsent", "lists the slowest readers first"),
+        None => finding.fix(
+            "ss -tn state established '( sport = :2379 )'",
+            "on the member's host: clients with bytes in Send-Q are not reading",
+        ),
+    };
+    vec![finding.fix("", "restart those clients, or narrow their watches")]
 }
 
 /// Reports slow and failing requests.

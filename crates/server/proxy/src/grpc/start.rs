@@ -36,6 +36,7 @@ fn failed(error: impl std::fmt::Display) -> Exit {
 /// # Errors
 /// Fails if the proxy cannot start.
 pub(crate) async fn start(flags: &FlagValues, on_ready: fn()) -> Result<(), Exit> {
+    quoin_client::name_program("grpc-proxy");
     settings::check(flags)?;
     let listener_tls = settings::listener_tls(flags)?;
     let address = flags.text("listen-addr");

@@ -1,13 +1,14 @@
 //! `top`: ranks directories by write rate, with their sizes and main writers.
 //!
-//! Writes are sampled by watching the keys for a few seconds. Servers do not record the writer, but
-//! Kubernetes objects name the manager that last changed them. Sizes are estimates: the key count
-//! times the average size of the first few keys.
+//! Writes are sampled by watching the keys for a few seconds. The members name the clients
+//! (`writers`), and Kubernetes objects name the manager that last changed them. Sizes are
+//! estimates: the key count times the average size of the first few keys.
 //!
 //! See `watched` for `top --watched`.
 
 mod keyboard;
 mod watched;
+mod writers;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -48,8 +49,8 @@ const HELP: &str = "\
 Shows the directories with the most writes, and their sizes.
 
 The command samples writes for --interval and groups them by directory, along with each directory's
-key count and estimated size. For Kubernetes objects, it also names the manager that wrote most
-often. On a terminal, the list refreshes until you press q.
+key count and estimated size. It names the client that wrote most often, which needs the root role,
+and for Kubernetes objects also the manager. On a terminal, the list refreshes until you press q.
 
 $ top --once /registry
 ";
@@ -114,7 +115,8 @@ async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
     let mut listing = Listing::new(&client, &given, paths.separator.clone(), paths.depth, 0);
     let mut known = measure_directories(&client, &mut listing).await?;
 
-    let (key, range_end) = prefix_range(&directory(&given, &paths.separator));
+    let prefix = directory(&given, &paths.separator);
+    let (key, range_end) = prefix_range(&prefix);
     let request = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut watch = client.watcher().watch(request).await;
     let mut revision = listing.revision();
@@ -128,6 +130,7 @@ async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
 
         let mut lines = sample.lines(&known, seconds);
         lines.truncate(limit);
+        let notes = writers::name(&client, &prefix, &paths, started, &mut lines).await;
         for line in &mut lines {
             line.usage = DirectorySize::measure(&client, &line.entry).await?;
             known.insert(line.entry.path.clone(), line.usage);
@@ -152,6 +155,7 @@ async fn refresh(globals: &Globals, options: TopOptions) -> Result<(), Exit> {
             let watchers = JsonObjectBuilder::new().number("watchers", watchers.unwrap_or(0));
             rows.end(output, watchers.with("seconds", &format!("{seconds:.3}")))
         })?;
+        notes.iter().for_each(|note| output::eprint(&format!("note: {note}\n")));
 
         if is_once {
             return Ok(());
@@ -271,6 +275,7 @@ impl<'a> WriteSample<'a> {
                 entry: Entry { path: path.clone(), is_directory },
                 writer: writer.map(|(name, _)| name.clone()).unwrap_or_default(),
                 usage: known.get(path).copied().unwrap_or_default(),
+                clients: Vec::new(),
                 writes: activity.writes,
                 bytes: activity.bytes,
                 seconds,
@@ -302,8 +307,10 @@ struct TopRow {
     bytes: u64,
     seconds: f64,
     usage: DirectorySize,
-    /// The most frequent writer, or an empty string if unknown.
+    /// The most frequent Kubernetes manager, or an empty string if unknown.
     writer: String,
+    /// The clients that are known to have written, the busiest first.
+    clients: Vec<String>,
 }
 
 impl StreamedRow for TopRow {
@@ -313,8 +320,13 @@ impl StreamedRow for TopRow {
         let (keys, all) = (self.usage.keys, size(self.usage.bytes));
         let writer = one_line(self.writer.as_bytes());
         let by = if writer.is_empty() { writer } else { format!("  by {writer}") };
+        let from = match &self.clients[..] {
+            [] => String::new(),
+            [only] => format!("  from {only}"),
+            [first, others @ ..] => format!("  from {first} and {} more", others.len()),
+        };
         let path = one_line(&self.entry.path);
-        format!("{writes:8.1} {bytes:>9} {keys:10} {all:>10}  {path}{by}\n").into_bytes()
+        format!("{writes:8.1} {bytes:>9} {keys:10} {all:>10}  {path}{by}{from}\n").into_bytes()
     }
 
     fn json(&self) -> String {
@@ -325,6 +337,7 @@ impl StreamedRow for TopRow {
             .with("keys", &self.usage.keys.to_string())
             .with("bytes", &self.usage.bytes.to_string())
             .with("writer", &json_string(self.writer.as_bytes()))
+            .texts("clients", &self.clients)
             .end()
     }
 }

@@ -1,14 +1,16 @@
-//! Inspects the cluster's data: leases, keys, value sizes and writes.
+//! Inspects the cluster's data: leases, keys, value sizes, writes and their clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quoin_api::quoinpb::ClientsRequest;
+use quoin_api::quoinpb::clients_request::Scope;
 use quoin_cli::exit::Exit;
-use quoin_client::Client;
-use quoin_diagnose::{Gap, Observed, ValueStats, WriteStats};
-use tokio::time::{Instant, timeout, timeout_at};
+use quoin_client::{Client, Code};
+use quoin_diagnose::{ClientStats, Gap, Observed, ValueStats, WriteStats, rank_clients};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::SAMPLE_WINDOW;
 use crate::command::du::next_page_keys;
@@ -50,7 +52,8 @@ async fn inspect_data(globals: &Globals, endpoints: Vec<String>, observed: &mut 
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
     let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let mut values = ValueStats::default();
-    let (leases, keys, writes, searched) = tokio::join!(
+    let (clients, leases, keys, writes, searched) = tokio::join!(
+        clients(&client),
         client.lease_list(),
         client.range(count),
         writes(&client),
@@ -58,6 +61,12 @@ async fn inspect_data(globals: &Globals, endpoints: Vec<String>, observed: &mut 
     );
 
     let gaps = &mut observed.gaps;
+    match clients {
+        Ok(clients) => observed.clients = Some(clients),
+        // etcd does not list its clients.
+        Err(error) if error.code() == Some(Code::Unimplemented) => {}
+        Err(error) => gaps.push(gap("clients", &error.to_string())),
+    }
     match leases {
         Ok(response) => observed.leases = Some(response.leases.len() as u64),
         Err(error) => gaps.push(gap("leases", &error.to_string())),
@@ -86,6 +95,25 @@ fn gap(what: &str, why: &str) -> Gap {
     Gap { what: what.to_owned(), why: why.to_owned() }
 }
 
+/// Lists the clients at the start and at the end of `SAMPLE_WINDOW`.
+async fn clients(client: &Client) -> Result<ClientStats, quoin_client::Error> {
+    let list = || client.clients(ClientsRequest::default());
+    let later = async {
+        sleep(SAMPLE_WINDOW).await;
+        list().await
+    };
+    let (before, after) = tokio::try_join!(list(), later)?;
+    Ok(ClientStats::new(&before.clients, &after.clients))
+}
+
+/// Returns the name of the client that has written most to `prefix`, if a member knows one.
+async fn main_writer(client: &Client, prefix: &[u8]) -> Option<String> {
+    let scope = Some(Scope::WrittenPrefix(Bytes::copy_from_slice(prefix)));
+    let list = client.clients(ClientsRequest { scope }).await.ok()?;
+    let writers = rank_clients(&list.clients, |writer| writer.writes as f64);
+    writers.into_iter().next().map(|writer| writer.name)
+}
+
 /// Samples write activity by watching all keys for `SAMPLE_WINDOW`.
 async fn writes(client: &Client) -> Result<WriteStats, Exit> {
     let (key, range_end) = (Bytes::from_static(ZERO), Bytes::from_static(ZERO));
@@ -110,6 +138,7 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
         }
         let most = writers.into_iter().max_by_key(|(_, count)| *count);
         hot.writer = most.map(|(writer, _)| writer.clone()).unwrap_or_default();
+        hot.client = main_writer(client, &hot.prefix).await.unwrap_or_default();
     }
     Ok(writes)
 }
