@@ -681,6 +681,28 @@ fn bundle_contains_no_key_names() {
 }
 
 #[test]
+fn client_that_floods_or_does_not_read_is_named_except_in_the_bundle() {
+    let alice = |amount| ClientShare { name: "10.0.0.9:1 (user alice)".to_owned(), amount };
+    let busy =
+        |amount, requests| ClientStats { busiest: alice(amount), requests, ..Default::default() };
+    let connected =
+        ClientStats { most_connected: alice(3000.0), connections: 3010.0, ..Default::default() };
+    let stalled = ClientStats { stalled: vec![alice(4e6)], ..Default::default() };
+
+    for (clients, expected) in [
+        (busy(900.0, 900.0), &[][..]),
+        (busy(2000.0, 5000.0), &[]),
+        (busy(2000.0, 2100.0), &[FindingKind::BusyClient]),
+        (connected, &[FindingKind::BusyClient]),
+        (stalled, &[FindingKind::StalledClient]),
+    ] {
+        let diagnosis = check(|it| it.clients = Some(clients), expected);
+        assert_eq!(diagnosis.to_string().contains("user alice"), !expected.is_empty());
+        assert!(!diagnosis.bundle("1").contains("alice"));
+    }
+}
+
+#[test]
 fn control_characters_from_servers_are_escaped() {
     let name = "\x1b[2Jm\n".to_owned();
     let diagnosis = check(
