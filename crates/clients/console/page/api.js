@@ -3,7 +3,8 @@
 // In the gateway's JSON, bytes are base64, 64-bit numbers are strings, and a field that has its
 // default value is missing.
 
-import { toArray } from "./bytes.js";
+import { fromText, toArray } from "./bytes.js";
+import { shellWord } from "./shell.js";
 
 const TIMEOUT_MS = 15_000;
 /** The timeout of requests that may hang in an outage, when the page must go on without them. */
@@ -51,14 +52,39 @@ export const settings = {
 };
 
 /**
- * Returns the command that runs `etcdctl` on the cluster that the page shows.
+ * What the latest poll has found; the monitor sets it. `substitutes` has the client URLs of the
+ * other members while the only one that the page can reach is down.
+ * @type {{ isLeaderless: boolean, substitutes: string[] }}
+ */
+export const member = { isLeaderless: false, substitutes: [] };
+
+/** The index of the settings' endpoint that the page shows. */
+export const shownEndpoint = () => Number(sessionStorage.endpoint ?? 0);
+
+export const otherEndpoints = () =>
+  [...settings.endpoints.keys()].filter((endpoint) => endpoint !== shownEndpoint());
+
+/**
+ * Returns the command that runs `etcdctl` on the cluster that the page shows, as the page's user.
  * @param {string} words
  */
-export const command = (words) =>
-  (settings.command || `etcdctl --endpoints='${location.origin}' `) + words;
+export function command(words) {
+  const start = settings.command || `etcdctl --endpoints=${shellWord(location.origin)} `;
+  const user = addedUser() ? `--user=${shellWord(fromText(addedUser()))} ` : "";
+  return withSubstitutes(start) + user + words;
+}
 
-/** Whether the latest poll found the member without a leader. The monitor sets it. */
-export const member = { isLeaderless: false };
+function withSubstitutes(start) {
+  if (!member.substitutes.length) return start;
+
+  const urls = shellWord(fromText(member.substitutes.join(",")));
+  const endpoints = /(?<=--endpoints=|ETCDCTL_ENDPOINTS=)\S+/;
+  if (endpoints.test(start)) return start.replace(endpoints, () => urls);
+  return `${start}--endpoints=${urls} `;
+}
+
+/** The user who has signed in on the page, unless the settings' command already names one. */
+const addedUser = () => (settings.user ? "" : userName());
 
 /** Returns whether a request failed because the server lacks the route, as etcd does quoin's. */
 export const isUnsupported = (error) => error.code === Code.UNIMPLEMENTED || error.status === 404;
@@ -80,10 +106,29 @@ export const userName = () => sessionStorage.user ?? settings.user;
 export const userText = () =>
   userName() ? `user ${userName()}` : settings.identity || "not signed in";
 
-/** The token lasts as long as the tab. The password is not kept. A failure changes nothing. */
+/**
+ * The credentials of a sign-in without a quorum. Its token only reads and ends with the outage, so
+ * they stay in memory until they have been exchanged for an ordinary token.
+ */
+let outageLogin;
+let exchange;
+
+/** The token lasts as long as the tab. A failure changes nothing. */
 export async function signIn(name, password) {
-  const { token } = await authenticate({ name, password });
+  const { token, isLocal } = await authenticate({ name, password });
   Object.assign(sessionStorage, { token, user: name });
+  outageLogin = isLocal ? { name, password } : undefined;
+}
+
+/** Replaces the token of a sign-in without a quorum, if there was one. Never fails. */
+export async function replaceOutageToken() {
+  if (!outageLogin) return;
+
+  exchange ??= signIn(outageLogin.name, outageLogin.password).catch((error) => {
+    if (!isUnavailable(error)) outageLogin = undefined;
+  });
+  await exchange;
+  exchange = undefined;
 }
 
 /** Without a quorum, a quoin member checks the password itself. */
@@ -93,13 +138,15 @@ async function authenticate(request) {
   } catch (error) {
     if (!isUnavailable(error)) throw error;
   }
-  return call("quoin/authenticate", request).catch((error) => {
+  const response = await call("quoin/authenticate", request).catch((error) => {
     if (!isUnsupported(error)) throw error;
     throw new Error(`This server needs a quorum to sign you in. Run ${command("diagnose")}`);
   });
+  return { ...response, isLocal: true };
 }
 
 export function signOut() {
+  outageLogin = undefined;
   delete sessionStorage.token;
   delete sessionStorage.user;
 }
@@ -142,9 +189,13 @@ export async function get(key, options) {
   return found && { ...found, key, value: atob(found.value ?? "") };
 }
 
-/** Yields the responses of a watch until it fails or `signal` aborts it. */
-export async function* watch(request, signal) {
-  const response = await send("../v3/watch", JSON.stringify({ create_request: request }), signal);
+/**
+ * Yields the responses of a watch until it fails or `signal` aborts it. If its start has been
+ * compacted, the error has a `compactRevision`.
+ */
+export async function* watch(request, signal, endpoint) {
+  const body = JSON.stringify({ create_request: request });
+  const response = await send("../v3/watch", body, signal, endpoint);
   let unfinished = "";
   for await (const chunk of chunks(response)) {
     const lines = chunk.split("\n");
@@ -154,9 +205,10 @@ export async function* watch(request, signal) {
       const { result, error } = JSON.parse(line);
       if (error) throw failed(error);
       if (result.compact_revision) {
-        throw new Error(`History before revision ${result.compact_revision} has been compacted.`);
+        const message = `History before revision ${result.compact_revision} has been compacted.`;
+        throw Object.assign(new Error(message), { compactRevision: result.compact_revision });
       }
-      if (result.canceled) throw new Error(result.cancel_reason ?? "The watch was cancelled.");
+      if (result.canceled) throw new Error(result.cancel_reason ?? "The watch was canceled.");
       yield result;
     }
   }
@@ -178,7 +230,8 @@ export const decodeKubernetes = async (value) => text(await send("decode", toArr
 /** Returns the findings for what the page has observed; see `src/diagnose.rs`. */
 export async function diagnose(observation) {
   const origin = { name: "endpoints", value: location.origin, is_variable: false };
-  const target = settings.target ?? { settings: [origin] };
+  const user = addedUser() ? [{ name: "user", value: addedUser(), is_variable: false }] : [];
+  const target = { settings: [...(settings.target?.settings ?? [origin]), ...user] };
   return JSON.parse(await text(await send("diagnose", JSON.stringify({ ...observation, target }))));
 }
 
@@ -191,6 +244,22 @@ export async function diagnose(observation) {
  * @param {number} [other] The index of an endpoint other than the selected one.
  */
 export async function send(url, body, signal = AbortSignal.timeout(TIMEOUT_MS), other) {
+  const { token } = sessionStorage;
+  try {
+    return await sendOnce(url, body, signal, other);
+  } catch (error) {
+    if (!error.needsSignIn || other !== undefined) throw error;
+    if (token === sessionStorage.token) await replaceOutageToken();
+
+    // The cluster has not executed the request, so it is safe to repeat with a newer token.
+    const isCurrent = token === sessionStorage.token;
+    if (!isCurrent && sessionStorage.token) return sendOnce(url, body, signal, other);
+    if (isCurrent && !outageLogin) signIns.dispatchEvent(new Event("needed"));
+    throw error;
+  }
+}
+
+async function sendOnce(url, body, signal, other) {
   const { secret } = sessionStorage;
   const isLogin = url.endsWith("authenticate");
   const isChange = CHANGES.test(url);
@@ -212,9 +281,6 @@ export async function send(url, body, signal = AbortSignal.timeout(TIMEOUT_MS), 
   // `etcdctl console` fails to log in if its user's password has changed.
   const isRejected = /authentication failed/.test(error.message);
   error.needsSignIn = !isLogin && (NEEDS_SIGN_IN.test(error.message) || isRejected);
-  // A late response to a request from before the last sign-in must not ask for another one.
-  const isCurrent = token === sessionStorage.token && other === undefined;
-  if (error.needsSignIn && isCurrent) signIns.dispatchEvent(new Event("needed"));
   throw error;
 }
 
@@ -237,11 +303,7 @@ function failed({ code, message }) {
 /** Returns the body of a response, which must not exceed `RESPONSE_BYTES_MAX`. */
 export async function text(response) {
   let whole = "";
-  try {
-    for await (const chunk of chunks(response)) whole = bounded(whole + chunk);
-  } catch (error) {
-    throw error.name === "TimeoutError" ? failed(TIMED_OUT) : error;
-  }
+  for await (const chunk of chunks(response)) whole = bounded(whole + chunk);
   return whole;
 }
 
@@ -249,8 +311,11 @@ async function* chunks(response) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   try {
     for (let next; !(next = await reader.read()).done;) yield next.value;
+  } catch (error) {
+    throw failed(error.name === "TimeoutError" ? TIMED_OUT : NO_RESPONSE);
   } finally {
-    await reader.cancel();
+    // Canceling a failed stream fails with the same error.
+    await reader.cancel().catch(() => {});
   }
 }
 

@@ -17,8 +17,9 @@ import { isConnected, state } from "./monitor.js";
  *   quoin_version?: string, leader?: string, raft_term?: string, commit_index?: string,
  *   applied_index?: string, revision?: string, db_size?: string, db_size_in_use?: string,
  *   db_size_quota?: string, has_backup?: boolean, isFromStatus?: boolean }} MemberState
+ * @typedef {{ member_id: string, obstacle_to_serving?: string }} Evidence
  * @typedef {{ members: MemberState[], alarms: { memberID?: string, alarm: string }[],
- *   evidence?: any[], isPartial?: boolean }} States
+ *   evidence?: Evidence[], isPartial?: boolean }} States
  */
 
 /** Endpoints of etcd that are queried. A browser has six connections, and polling needs three. */
@@ -45,8 +46,7 @@ export async function readStates() {
       if (api.isUnavailable(error)) break;
     }
   }
-  const selected = Number(sessionStorage.endpoint ?? 0);
-  const others = [...api.settings.endpoints.keys()].filter((endpoint) => endpoint !== selected);
+  const others = api.otherEndpoints();
   const statuses = others.slice(0, ENDPOINTS_MAX).map((endpoint) => {
     const options = { endpoint, timeoutMs: ENDPOINT_TIMEOUT_MS };
     return api.call("maintenance/status", {}, options).catch(() => undefined);
@@ -81,6 +81,15 @@ export function fromStatuses(others = []) {
   return { members, alarms: (state.status?.errors ?? []).flatMap(parseAlarm) };
 }
 
+/** @returns {States} The members that the polled one listed before it stopped responding. */
+export function lastKnownStates() {
+  const members = state.knownMembers.map((member) => ({
+    member,
+    error: member.ID === state.memberId ? "no response" : undefined,
+  }));
+  return { members, alarms: [] };
+}
+
 function quotaFromMetrics() {
   const quota = state.metrics?.value("etcd_server_quota_backend_bytes") ?? 0;
   return quota > 0 ? BigInt(Math.round(quota)).toString() : undefined;
@@ -96,7 +105,7 @@ export function parseAlarm(text) {
 }
 
 /** @param {States} states */
-export function membersCard({ members }) {
+export function membersCard({ members, evidence = [] }) {
   if (!members.length) return card("Members", empty("The member list cannot be read."));
   const newest = Math.max(...members.map((each) => Number(each.applied_index ?? 0)));
   const name = (/** @type {MemberState} */ { member }) => member.name ?? "";
@@ -104,7 +113,7 @@ export function membersCard({ members }) {
   const rows = sorted.map((each) => [
     [h("strong", visible(name(each) || "–")), h("div.mono.hint", format.id(each.member.ID))],
     role(each),
-    connection(each),
+    connection(each, evidence),
     lag(each, newest),
     format.size(each.db_size),
     version(each),
@@ -121,11 +130,19 @@ function role({ member, is_read_replica }) {
   return badge(member.isLearner ? "Learner" : "Voter");
 }
 
-/** @param {MemberState} each */
-function connection({ member, error, raft_term, leader }) {
+/**
+ * @param {MemberState} each
+ * @param {Evidence[]} evidence
+ */
+function connection({ member, error, raft_term, leader }, evidence) {
   const isPolled = member.ID === state.status?.header.member_id;
   if (!member.name && !isPolled) return badge("Not started", "warn");
   if (error) return badge("Unreachable", "bad");
+
+  const obstacle = evidence.find((it) => it.member_id === member.ID)?.obstacle_to_serving;
+  if (obstacle === "starting") return badge("Starting", "warn");
+  if (obstacle) return [badge("Refuses clients", "bad"), h("div.hint", visible(obstacle))];
+
   if (raft_term && !leader) {
     return [badge("No leader", "warn"), isPolled && h("div.hint", "This member")];
   }

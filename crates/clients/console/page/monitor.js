@@ -49,22 +49,29 @@ export const SERIES = {
 
 /**
  * The latest poll. What failed is undefined or empty, never stale; `error` says why.
- * `earlierMetrics` is from the poll before, and `clusterId` from the last one that had a response.
+ * `earlierMetrics` is from the poll before. `clusterId`, `memberId` and `knownMembers` are from the
+ * last poll that had them.
  * @type {{ status?: any, members: any[], metrics?: Metrics, earlierMetrics?: Metrics,
- *   clusterId?: string, error?: any }}
+ *   clusterId?: string, memberId?: string, knownMembers: any[], error?: any }}
  */
-export const state = { members: [] };
+export const state = { members: [], knownMembers: [] };
 
 /** The values of `SERIES` over time: `{ time, intervalMs, values }`, oldest first. */
 export const samples = [];
 
 let hasPolled = false;
+let isInOutage = false;
 const polls = new EventTarget();
 
 /** Calls `listener` now if there has been a poll, and after each one until `signal` aborts. */
 export function subscribe(listener, signal) {
   polls.addEventListener("poll", listener, { signal });
   if (hasPolled) listener();
+}
+
+/** Calls `listener` whenever the member serves again after an outage, until `signal` aborts. */
+export function onRecovery(listener, signal) {
+  polls.addEventListener("recovery", listener, { signal });
 }
 
 /** Runs `work` now, and then with pauses while the tab is visible, until `signal` aborts. */
@@ -85,12 +92,25 @@ export async function poll() {
   samples.push(sample(Date.now(), POLL_MS, metrics, earlierMetrics ?? metrics));
   while (samples[0].time < Date.now() - HISTORY_MS) samples.shift();
   Object.assign(state, { status, members: list?.members ?? [], metrics, earlierMetrics, error });
-  state.clusterId = (status ?? list)?.header?.cluster_id ?? state.clusterId;
+  const header = (status ?? list)?.header;
+  state.clusterId = header?.cluster_id ?? state.clusterId;
+  state.memberId = header?.member_id ?? state.memberId;
+  state.knownMembers = list?.members ?? state.knownMembers;
   // The metrics need no user, so this is also known on the sign-in page.
   const isLeaderless = status ? !status.leader : metrics?.value("etcd_server_has_leader") === 0;
   api.member.isLeaderless = isLeaderless;
   hasPolled = true;
+  api.member.substitutes = isDown() && !api.otherEndpoints().length ? otherClientUrls() : [];
   polls.dispatchEvent(new Event("poll"));
+
+  const wasInOutage = isInOutage;
+  isInOutage = isDown() || isLeaderless || (!status && api.isUnavailable(error));
+  if (wasInOutage && !isInOutage) polls.dispatchEvent(new Event("recovery"));
+}
+
+function otherClientUrls() {
+  const others = state.knownMembers.filter(({ ID }) => ID !== state.memberId);
+  return others.flatMap(({ clientURLs = [] }) => clientURLs.slice(0, 1));
 }
 
 const readMetrics = async () => new Metrics(await api.metrics());

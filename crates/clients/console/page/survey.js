@@ -4,7 +4,7 @@
 
 import * as api from "./api.js";
 import * as format from "./format.js";
-import { readStates } from "./members.js";
+import { lastKnownStates, readStates } from "./members.js";
 import { isConnected, isDown, state } from "./monitor.js";
 
 /**
@@ -44,11 +44,12 @@ let isReading = false;
 /** Updates the survey after a poll. Hung peers can delay it, so the poll does not wait for it. */
 export async function refresh() {
   // The next reading can take several timeouts, and the last one describes a live member.
-  if (isDown()) update({ states: { members: [], alarms: [] }, diagnosis: { time: 0 } });
+  if (isDown()) update({ states: lastKnownStates(), diagnosis: { time: 0 } });
   if (isReading || isDown()) return;
 
   isReading = true;
-  const states = await readStates();
+  const read = await readStates();
+  const states = isDown() ? lastKnownStates() : read;
   update({ states });
 
   const { diagnosis } = survey;

@@ -56,6 +56,7 @@ static FILES: &[StaticFile] = embed! {
     "members.js",
     "monitor.js",
     "prometheus.js",
+    "shell.js",
     "survey.js",
     "tree.js",
     "value.js",
