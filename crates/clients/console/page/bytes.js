@@ -5,7 +5,18 @@ const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const NON_ASCII = /[\x80-\xff]/g;
 // Controls, and characters that are invisible or reverse the direction of the text.
 const DECEPTIVE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+// Scripts and emoji in which a joiner or non-joiner between two characters is ordinary spelling.
+const JOINING_SCRIPTS = "Arab Syrc Deva Beng Guru Gujr Orya Taml Telu Knda Mlym Sinh Mymr Khmr";
+const JOINING = `[${JOINING_SCRIPTS.replace(/(\w+) ?/g, "\\p{scx=$1}")}]`;
+const EMOJI = "[\\p{Extended_Pictographic}\\p{Emoji_Modifier}]";
+const JOINER = new RegExp(
+  `(?<=${JOINING})[\\u200c\\u200d](?=${JOINING})|(?<=${EMOJI}\\ufe0f?)\\u200d(?=${EMOJI})`,
+  "uy",
+);
+// In a name: spaces that cannot be counted, other blanks, and text that looks like an escape.
+const AMBIGUOUS = /(?<=^| ) | (?= |$)|(?! )\p{Zs}|\\(?=x[\da-f]{2}|u\{)/gu;
 const LABEL_BYTES_MAX = 200;
+const FULL_LABEL_BYTES_MAX = 1000;
 const HEX_ROW_BYTES = 16;
 
 export function toArray(bytes) {
@@ -35,17 +46,40 @@ export function toPlainText(bytes) {
 
 /** Replaces deceptive characters by escapes, except those in `kept`. */
 export function visible(text, kept = "") {
-  return text.replace(DECEPTIVE, (found) => (kept.includes(found) ? found : escaped(found)));
+  return text.replace(DECEPTIVE, (found, at) => {
+    JOINER.lastIndex = at;
+    return kept.includes(found) || JOINER.test(text) ? found : escaped(found);
+  });
 }
 
-/** Returns any bytes as one short, readable line. */
-export function label(bytes) {
+/** Returns a name as one line that tells it from similar ones. A long one loses its middle. */
+export function label(bytes, bytesMax = LABEL_BYTES_MAX) {
+  if (bytes.length <= bytesMax) return spell(bytes);
+
+  const tail = bytes.slice(-bytesMax / 2).replace(/^[\x80-\xbf]{1,3}/, "");
+  return `${spell(head(bytes, bytesMax / 2))}…${spell(tail)}`;
+}
+
+/** Like `label`, for a heading or a confirmation, which has room for a longer name. */
+export const fullLabel = (bytes) => label(bytes, FULL_LABEL_BYTES_MAX);
+
+/** Like `fullLabel`, for a name that the API has as text, such as a user's. */
+export const textLabel = (text) => fullLabel(fromText(text));
+
+/** Returns the beginning of a value as one readable line. */
+export function excerpt(bytes) {
   const isCut = bytes.length > LABEL_BYTES_MAX;
-  // A cut through the last character would make all the text look binary.
-  const head = isCut
-    ? bytes.slice(0, LABEL_BYTES_MAX).replace(/[\xc0-\xff][\x80-\xbf]{0,3}$/, "")
-    : bytes;
-  return visible(toText(head) ?? head.replace(NON_ASCII, escaped)) + (isCut ? "…" : "");
+  const start = isCut ? head(bytes, LABEL_BYTES_MAX) : bytes;
+  return visible(toText(start) ?? start.replace(NON_ASCII, escaped)) + (isCut ? "…" : "");
+}
+
+/** A cut through the last character would make all the text look binary. */
+const head = (bytes, length) => bytes.slice(0, length).replace(/[\xc0-\xff][\x80-\xbf]{0,3}$/, "");
+
+function spell(bytes) {
+  const text = toText(bytes);
+  if (text === null) return visible(bytes.replace(AMBIGUOUS, escaped).replace(NON_ASCII, escaped));
+  return visible(text.replace(AMBIGUOUS, escaped));
 }
 
 /** Returns rows of an offset, bytes in hexadecimal and the same as ASCII. */

@@ -22,13 +22,19 @@ export const bandwidth = orDash((bytes) => `${size(bytes)}/s`);
 
 /** Returns a size without rounding, in the largest unit that `parseSize` can read it back from. */
 export function exactSize(bytes) {
+  if (parseSize(size(bytes)) === bytes) return size(bytes);
+
   const units = ["TB", "TiB", "GB", "GiB", "MB", "MiB", "kB", "KiB"];
-  const unit = units.find((each) => bytes % parseSize(`1${each}`) === 0);
-  return unit ? `${bytes / parseSize(`1${unit}`)}${unit}` : String(bytes);
+  const unit = units.find((each) => bytes % parseSize(`1${each}`) === 0) ?? "B";
+  return `${count(bytes / parseSize(`1${unit}`))} ${unit}`;
 }
 
-/** Reads `512`, `16 kB`, `1.5GiB` or `100Mi`, as etcdctl does. Returns NaN for anything else. */
-export function parseSize(text) {
+/**
+ * Reads `512`, `16 kB`, `1.5GiB` or `100Mi`, as etcdctl does, and `1,000`, as the page shows it.
+ * Returns NaN for anything else.
+ */
+export function parseSize(typed) {
+  const text = typed.replace(/^[1-9]\d{0,2}(,\d{3})+(?![\d,])/, (it) => it.replaceAll(",", ""));
   const [, number, letter, binary] = text.match(/^(\d+(?:\.\d+)?) *(?:([kmgtp])(i)?)?b?$/i) ?? [];
   // In Kubernetes, a bare `m` means milli.
   if (!number || text.endsWith("m") || (!letter && number.includes("."))) return NaN;
