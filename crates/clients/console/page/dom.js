@@ -3,14 +3,12 @@
 // Strings only ever become text nodes or attribute values. The content security policy makes the
 // browser refuse `innerHTML`, so this is the only way to put data on the page.
 
+import { address } from "./address.js";
 import { Code, member, settings, userText } from "./api.js";
 import { label } from "./bytes.js";
 
-/** Longer keys get no link: browsers limit the length of a URL. */
-const LINKED_KEY_BYTES_MAX = 2048;
-
 /** Buttons whose text starts like this get the class `danger`. */
-const DESTRUCTIVE = /^(Delete|Discard|Remove|Revoke)\b/;
+const DESTRUCTIVE = /^(Delete|Discard|Overwrite|Remove|Revoke)\b/;
 
 /** `h("a.big", { href, onclick }, "text", child)`; the attributes may be left out. */
 export function h(selector, ...rest) {
@@ -88,7 +86,8 @@ export function explain({ message, code, isChange, needsSignIn }) {
   return `${text.replace(/\.$/, "")}. The change may still have been made.`;
 }
 
-const tone = (text) => (DESTRUCTIVE.test(text) ? ".danger" : "");
+export const isDestructive = (text) => DESTRUCTIVE.test(text);
+const tone = (text) => (isDestructive(text) ? ".danger" : "");
 
 export const empty = (...text) => h("p.empty", text);
 export const button = (text, onclick) =>
@@ -168,9 +167,7 @@ export function choices(name, options, onChoice) {
   return h("div.choices", { role: "group", "aria-label": name }, buttons);
 }
 
-export function keyAddress(key) {
-  return key.length > LINKED_KEY_BYTES_MAX ? undefined : `#/keys?${new URLSearchParams({ key })}`;
-}
+export const keyAddress = (key) => address("keys", "key", key);
 
 export const keyLink = (key) => h("a.mono", { href: keyAddress(key) }, label(key));
 

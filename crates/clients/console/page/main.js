@@ -3,28 +3,17 @@
 // Each module in views/ exports `show(root, { signal, params })`. It fills `root`, and stops all
 // that it has started when `signal` aborts.
 
+import { parseAddress } from "./address.js";
 import * as api from "./api.js";
 import { visible } from "./bytes.js";
-import {
-  badge,
-  button,
-  dialog,
-  explain,
-  failure,
-  field,
-  fill,
-  form,
-  h,
-  load,
-  patch,
-  svg,
-} from "./dom.js";
+import { badge, button, explain, failure, fill, h, patch, svg, words } from "./dom.js";
 import * as format from "./format.js";
 import { identify, identity } from "./identity.js";
 import { forgetPermissions } from "./keys/source.js";
 import { v2Keys } from "./keys/v2.js";
 import { parseAlarm } from "./members.js";
 import * as monitor from "./monitor.js";
+import { renewSignIn, showSignIn } from "./signin.js";
 import { health, refresh, surveys } from "./survey.js";
 import * as access from "./views/access.js";
 import * as keys from "./views/keys.js";
@@ -48,6 +37,9 @@ const PAGES = [
 /** Pages that only the root role can use. */
 const ROOT_PAGES = ["#/limits"];
 
+/** The parts of the frame that the sign-in screen hides. */
+const SESSION_PARTS = ["nav", "#health", "#problem", "#sign-out"];
+
 const NO_LEADER = "This member has no leader. It cannot write, and its data may be stale.";
 const ALARMS = {
   NOSPACE: "The database or a disk is out of space, so the cluster rejects writes (alarm NOSPACE).",
@@ -57,7 +49,7 @@ const ALARMS = {
 const find = (selector) => document.querySelector(selector);
 
 /** Aborted when the cluster asks for a sign-in, which ends polling and navigation. */
-const session = new AbortController();
+let session;
 let currentView = new AbortController();
 /** While the shown member is down: an endpoint that responds, or null if none does. */
 let liveEndpoint;
@@ -71,8 +63,17 @@ async function start() {
   setUpTheme();
   find("#skip").onclick = () => find("h1").focus();
   await api.loadSettings();
-  setUpSession();
+  setUpEndpoints();
   fill(find("nav"), PAGES.map(link));
+  leaveDeadEndpoint();
+  startSession();
+}
+
+/** Starts polling and navigation. A sign-in continues with the state that the views have kept. */
+function startSession() {
+  session = new AbortController();
+  for (const selector of SESSION_PARTS) find(selector).hidden = false;
+  noteUser();
 
   const { signal } = session;
   api.signIns.addEventListener("needed", askForSignIn, { signal });
@@ -81,13 +82,14 @@ async function start() {
   monitor.subscribe(showHealth, signal);
   monitor.subscribe(showTarget, signal);
   monitor.subscribe(findLiveEndpoint, signal);
+  monitor.subscribe(() => monitor.state.status?.leader && api.replaceOutageToken(), signal);
+  monitor.onRecovery(() => identify().then(hideForbiddenPages), signal);
   monitor.repeat(monitor.poll, monitor.POLL_MS, signal);
   monitor.backfill();
-  leaveDeadEndpoint();
   document.addEventListener("visibilitychange", () => document.hidden || monitor.backfill(), {
     signal,
   });
-  identify().then(hideForbiddenPages);
+
   const navigate = () => {
     route();
     // This is how a screen reader learns that the page has changed.
@@ -117,17 +119,23 @@ function setUpTheme() {
   select.onchange();
 }
 
-/** Another endpoint or user reloads the page, so that nothing of the previous one remains. */
-function setUpSession() {
+/** Another endpoint reloads the page, so that nothing of the previous one remains. */
+function setUpEndpoints() {
   const { endpoints, writable } = api.settings;
   fill(find("#mode"), writable ? "Writable" : "Read-only").hidden = false;
-  showTarget();
 
   const options = endpoints.map((name, value) => h("option", { value }, name));
   const select = fill(find("#endpoint"), options);
   select.parentElement.hidden = !endpoints.length;
-  select.value = sessionStorage.endpoint ?? 0;
+  select.value = api.shownEndpoint();
   select.onchange = () => switchTo(select.value);
+}
+
+/** Adapts the frame to the current user. */
+function noteUser() {
+  forgetPermissions();
+  identify().then(hideForbiddenPages);
+  showTarget();
 
   const signOut = fill(find("#sign-out"), `Sign out ${api.userName()}`);
   signOut.hidden = !sessionStorage.token;
@@ -157,10 +165,10 @@ async function leaveDeadEndpoint() {
   if (found !== first && !find("dialog")) switchTo(found);
 }
 
-/** A member that dies later is left only on request, because a reload ends watches and edits. */
+/** A member that dies later is left only on request, because a reload ends edits. */
 async function findLiveEndpoint() {
   if (!monitor.isDown()) liveEndpoint = undefined;
-  const others = [...api.settings.endpoints.keys()].filter((it) => it !== shownEndpoint());
+  const others = api.otherEndpoints();
   if (!monitor.isDown() || !others.length || isProbing) return;
   isProbing = true;
   // Keeping an endpoint that still responds keeps the button from changing under the pointer.
@@ -169,8 +177,6 @@ async function findLiveEndpoint() {
   isProbing = false;
   showHealth();
 }
-
-const shownEndpoint = () => Number(sessionStorage.endpoint ?? 0);
 
 async function probe(endpoint) {
   const signal = AbortSignal.timeout(api.SHORT_TIMEOUT_MS);
@@ -199,13 +205,13 @@ function link({ href, title, icon }) {
 }
 
 function route() {
-  const [href, query] = location.hash.replace(/^#\/?/, "#/").split("?");
+  const { href, params } = parseAddress(location.hash);
   const page = PAGES.find((each) => each.href === href) ?? PAGES[0];
   for (const each of find("nav").children)
     each.ariaCurrent = each.hash === page.href ? "page" : null;
   if (monitor.state.status) showHealth();
   const root = replaceView(page.title);
-  page.view.show(root, { signal: currentView.signal, params: new URLSearchParams(query) });
+  page.view.show(root, { signal: currentView.signal, params });
 }
 
 /** Ends the current view and returns a new root, which late responses of the old one cannot reach. */
@@ -242,8 +248,10 @@ function downNotice(error) {
   if (!endpoints.length) {
     return h(
       "p.notice.bad",
-      "This member does not respond. Open the console of another member, or run ",
-      h("code", api.command("diagnose")),
+      "This member does not respond. Open the console of another member",
+      consoleLinks(),
+      ", or run ",
+      h("code", words(api.command("diagnose"))),
     );
   }
   // An error without an HTTP status did not come from the tool.
@@ -253,78 +261,33 @@ function downNotice(error) {
       "etcdctl console does not respond. Start it again, and open its link.",
     );
   }
-  const text = `${endpoints[shownEndpoint()]} does not respond. `;
+  const text = `${endpoints[api.shownEndpoint()]} does not respond. `;
   const offer = Number.isInteger(liveEndpoint)
     ? button(`Show ${endpoints[liveEndpoint]}`, () => switchTo(liveEndpoint))
     : liveEndpoint === null && `Neither do the other endpoints. Run ${api.command("diagnose")}`;
+  const others = api.member.substitutes.length > 0 && `Run ${api.command("diagnose")}`;
   // Unlike a timeout, a failed connection has a cause, such as a rejected certificate.
   const cause = error.code !== api.Code.DEADLINE_EXCEEDED && h("span.cause", explain(error));
-  return h("p.notice.bad", text, offer, cause);
+  return h("p.notice.bad", text, offer, others, cause);
+}
+
+/** Any root user can set a member's URLs, so only those of HTTP become links. */
+function consoleLinks() {
+  const urls = api.member.substitutes.filter((url) => /^https?:\/\/[\w.:[\]-]+$/.test(url));
+  const links = urls.map((url, at) => [at > 0 && ", ", h("a", { href: `${url}/console/` }, url)]);
+  return links.length > 0 && [" (", links, ")"];
 }
 
 /** An open dialog may hold unsaved text, so the page stays, and asks when it is submitted. */
 function askForSignIn() {
-  if (!find("dialog")) showSignIn();
-  else if (find("dialog [aria-busy]") && !find('dialog[aria-label="Sign in"]')) renewSignIn();
-}
+  if (find("dialog [aria-busy]")) renewSignIn(noteUser);
+  if (find("dialog")) return;
 
-/** Signs in on top of the open dialog. The user stays the same, so the page needs no reload. */
-function renewSignIn() {
-  const { name, password, fields } = credentialFields();
-  name.value = api.userName();
-  name.readOnly = name.value !== "";
-  const action = async () => {
-    await api.signIn(name.value, password.value);
-    forgetPermissions();
-    setUpSession();
-    identify().then(hideForbiddenPages);
-    const text = "You are signed in. The change has not been made yet, so submit it again.";
-    find("dialog .signed-out")?.replaceWith(h("p.notice", { role: "status" }, text));
-  };
-  const reason = h("p", "The cluster asks for your password. What you have entered is kept.");
-  dialog({ title: "Sign in", body: [reason, fields], verb: "Sign in", action });
-  if (name.readOnly) password.focus();
-}
-
-function credentialFields() {
-  const name = h("input", { autocomplete: "username", required: "" });
-  const password = h("input", { type: "password", autocomplete: "current-password" });
-  const fields = [
-    !isSecureContext && h("p.notice", "Without TLS, the password is sent unencrypted."),
-    field("User", name),
-    field("Password", password),
-  ];
-  return { name, password, fields };
-}
-
-function showSignIn() {
   session.abort();
-  api.signOut();
+  for (const selector of SESSION_PARTS) find(selector).hidden = true;
+  showSignIn(replaceView("Sign in"), () => {
+    monitor.state.error = undefined;
+    startSession();
+  });
   showTarget();
-  for (const selector of ["nav", "#health", "#problem", "#sign-out"]) find(selector).hidden = true;
-  const { name, password, fields } = credentialFields();
-  const problem = h("div");
-  const outage = h("div");
-  // The session's polls have ended, but the metrics need no user.
-  const noteOutage = ({ page }) => {
-    api.member.isLeaderless = /^etcd_server_has_leader 0$/m.test(page);
-    fill(outage, api.member.isLeaderless && h("p.notice", NO_LEADER));
-  };
-  const checkLeader = () => api.metrics().then(noteOutage, () => fill(outage));
-  checkLeader();
-  const signIn = async () => {
-    await checkLeader();
-    await api.signIn(name.value, password.value);
-    location.reload();
-  };
-  const content = form(
-    () => load(problem, signIn),
-    h("h2", "This cluster requires a user"),
-    outage,
-    fields,
-    problem,
-    h("button.primary", "Sign in"),
-  );
-  fill(replaceView("Sign in"), h("div.card.sign-in", content));
-  name.focus();
 }
