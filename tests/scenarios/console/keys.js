@@ -194,6 +194,7 @@ async function watch({ page, find, see, go, click, audit }) {
   await find("textbox", "From revision").fill("2");
   await click("Start");
   await see("has been compacted");
+  await click("Stop");
   await find("textbox", "From revision").fill("");
   await click("Start");
   await see("Watching");
@@ -264,7 +265,7 @@ async function unsavedEdits({ page, find, see, click, press }) {
     assert.equal(await find("textbox", "Value").inputValue(), "unsaved");
   }
   await click("Cancel");
-  // Dismisses the question and leaves again, before the question's `close` event.
+  // Dismisses the question and leaves again within one frame.
   await find("button", "Cancel").evaluateAll((all) => all.reverse().forEach((it) => it.click()));
   await click("Discard");
   await find("dialog").first().waitFor({ state: "detached" });

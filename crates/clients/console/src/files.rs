@@ -61,6 +61,7 @@ static FILES: &[StaticFile] = embed! {
     "shell.js",
     "signin.js",
     "survey.js",
+    "tab.js",
     "tree.js",
     "value.js",
     "views/access.js",
@@ -70,4 +71,6 @@ static FILES: &[StaticFile] = embed! {
     "views/metrics.js",
     "views/overview.js",
     "views/watch.js",
+    "watch/events.js",
+    "watch/follower.js",
 };

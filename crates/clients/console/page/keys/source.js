@@ -235,8 +235,15 @@ async function skipScan(ranges, folderOfKey) {
   return { entries, next: "" };
 }
 
+/**
+ * Counts the keys with a prefix that the user may read.
+ * @param {string} prefix
+ */
+export const countPrefix = (prefix) =>
+  readPermitted(prefix, () => countKeys([rangeOfPrefix(prefix)]), countKeys);
+
 /** @param {Range[]} ranges */
-export async function countKeys(ranges) {
+async function countKeys(ranges) {
   let keys = 0;
   for (const range of ranges) {
     keys += Number((await api.range({ ...encodeRange(range), count_only: true })).count ?? 0);
@@ -300,6 +307,16 @@ export function describeRange(range) {
   if (prefix !== undefined) return prefix ? `${label(prefix)}*` : "all keys";
   if (to === null) return `from ${label(from)}`;
   return to === `${from}\0` ? label(from) : `${label(from)} to before ${label(to)}`;
+}
+
+/**
+ * Returns why a typed prefix is probably not the intended one, or "".
+ * @param {string} prefix
+ */
+export function prefixDoubt(prefix) {
+  const name = `The prefix ${label(prefix)}`;
+  if (prefix.endsWith("*")) return `${name} matches only keys that have the * too. Leave it out.`;
+  return /^[ \t]|[ \t]$/.test(prefix) ? `${name} starts or ends with a space.` : "";
 }
 
 /**

@@ -1,122 +1,159 @@
-// Changes below a prefix as they happen, the newest first.
+// Changes below a prefix as they happen.
+//
+// The watch and its events outlive the view: it pauses with the view, and continues at the same
+// position. After a reload of the page, it reads the shown events again.
 
-import * as api from "../api.js";
-import { fromText, label, toText } from "../bytes.js";
-import {
-  badge,
-  button,
-  failure,
-  field,
-  fill,
-  form,
-  h,
-  keyLink,
-  patch,
-  row,
-  table,
-} from "../dom.js";
-import * as format from "../format.js";
+import { fromText, toText } from "../bytes.js";
+import { badge, button, failure, field, fill, form, h } from "../dom.js";
 import * as source from "../keys/source.js";
+import { onRecovery } from "../monitor.js";
+import { recall, remember } from "../tab.js";
+import { EventTable } from "../watch/events.js";
+import { Follower } from "../watch/follower.js";
 
-const ROWS_MAX = 200;
 /** Events are drawn in batches, however fast they come. */
 const DRAW_MS = 250;
-/** Keys and values that may wait for the next batch, in base64. */
-const PENDING_BYTES_MAX = 8 << 20;
+const DENIAL = { message: "Your roles do not allow reading every key with this prefix." };
+
+let page;
 
 export function show(root, { signal }) {
-  let running;
-  let pending = [];
-  let pendingBytes = 0;
-  let total = 0;
+  page ??= new WatchPage();
+  page.show(root, signal);
+}
+
+class WatchPage {
+  #prefix = h("input.mono", { placeholder: "all keys", spellcheck: false });
+  #from = h("input", { placeholder: "now", inputmode: "numeric", pattern: "\\d{1,18}" });
+  #toggle = h("button.primary", "Start");
+  #offers = h("div");
+  #doubt = h("div");
+  #status = h("span", { role: "status" }, "Not started");
+  #events = new EventTable();
+  #element;
   /** A range from the user's roles. It applies until the prefix is edited. */
-  let chosen;
+  #chosen;
+  /** The latest watch, and its range. */
+  #follower;
+  #range;
+  /** Stops the watch. Undefined while it is stopped. */
+  #running;
+  #visit;
 
-  const prefix = h("input.mono", { placeholder: "all keys", spellcheck: false });
-  prefix.oninput = () => (chosen = undefined);
-  const from = h("input", { placeholder: "now", inputmode: "numeric", pattern: "\\d{1,18}" });
-  const toggle = h("button.primary", "Start");
-  const status = h("span", { role: "status" }, "Not started");
-  const counter = h("span");
-  const events = table("Events", ["Received", "Revision", "Event", "Key", "Value"], []);
-  const rows = events.querySelector("tbody");
-  const toolbar = h("div.toolbar", field("Prefix", prefix), field("From revision", from), toggle);
-  const controls = form(() => (running ? running.abort() : run()), toolbar);
-  const footer = h("div.footer.spread", status, counter);
-  fill(root, h("div.card.pane.events", controls, events, footer));
-  source.permissions().then(offerRanges);
+  constructor() {
+    this.#prefix.oninput = () => this.#choose(undefined);
+    const fields = [field("Prefix", this.#prefix), field("From revision", this.#from)];
+    const controls = form(
+      () => (this.#running ? this.#stop("Stopped") : this.#start()),
+      h("div.toolbar", fields, this.#toggle),
+    );
+    const footer = h("div.footer.spread", this.#status, this.#events.counter);
+    const body = [this.#offers, this.#doubt, this.#events.element];
+    this.#element = h("div.card.pane.events", controls, body, footer);
 
-  function offerRanges(granted) {
-    if (granted.mayRead(source.rangeOfPrefix(""))) return;
+    const saved = recall("watch");
+    if (!saved) return;
+    this.#prefix.value = saved.prefix;
+    this.#chosen = this.#range = saved.range;
+    this.#follower = new Follower(saved.range, BigInt(saved.revision), true);
+    this.#setRunning(new AbortController());
+  }
+
+  show(root, signal) {
+    this.#visit = signal;
+    fill(root, this.#element);
+    this.#offerRanges();
+    onRecovery(() => this.#offerRanges(), signal);
+    if (this.#running) this.#follow();
+  }
+
+  async #offerRanges() {
+    const granted = await source.permissions();
+    const mayReadAll = granted.mayRead(source.rangeOfPrefix(""));
+    this.#toggle.disabled = !granted.read.length && !this.#running;
+    if (mayReadAll) return fill(this.#offers);
+
     const choose = (range) => {
-      if (running) return;
-      chosen = range;
-      prefix.value = toText(source.prefixOfRange(range) ?? "") || source.describeRange(range);
+      if (this.#running) return;
+      this.#choose(range);
+      this.#prefix.value = toText(source.prefixOfRange(range) ?? "") || source.describeRange(range);
     };
     const offers = granted.read.map((it) => button(source.describeRange(it), () => choose(it)));
     const text = offers.length ? "You may watch" : "Your roles do not allow watching any keys.";
-    controls.after(h("div.toolbar.offers", h("span.hint", text), offers));
-    toggle.disabled = !offers.length;
-    if (offers.length && !prefix.value) choose(granted.read[0]);
+    fill(this.#offers, h("div.toolbar.offers", h("span.hint", text), offers));
+    if (offers.length && !this.#prefix.value) choose(granted.read[0]);
   }
 
-  async function run() {
-    running = new AbortController();
-    const stop = AbortSignal.any([signal, running.signal]);
-    const timer = setInterval(draw, DRAW_MS);
-    const range = source.encodeRange(chosen ?? source.rangeOfPrefix(fromText(prefix.value)));
-    let next = BigInt(from.value);
-    fill(toggle, "Stop");
-    prefix.readOnly = from.readOnly = true;
-    try {
-      // A watch reports an expired token only inside its stream. A read gets it renewed.
-      const { header } = await api.range({ key: range.key, count_only: true });
-      next ||= BigInt(header.revision) + 1n;
-      const request = { ...range, start_revision: String(next), fragment: true };
-      for await (const { events = [], created, fragment } of api.watch(request, stop)) {
-        if (created) fill(status, badge("Watching", "good"));
-        events.forEach(receive);
-        // After a fragment, more events of the same revision may follow.
-        if (events.length) next = BigInt(events.at(-1).kv.mod_revision) + (fragment ? 0n : 1n);
-      }
-    } catch (error) {
-      const denial = { message: "Your roles do not allow reading every key with this prefix." };
-      fill(status, stop.aborted ? "Stopped" : failure(source.isDenied(error) ? denial : error));
+  #choose(range) {
+    this.#chosen = range;
+    // The position of a stopped watch means nothing for another range.
+    if (this.#from.value === String(this.#follower?.revision)) this.#from.value = "";
+  }
+
+  #start() {
+    const prefix = fromText(this.#prefix.value);
+    const range = this.#chosen ?? source.rangeOfPrefix(prefix);
+    const revision = BigInt(this.#from.value);
+    const isSameRange = range.from === this.#range?.from && range.to === this.#range.to;
+    if (!isSameRange || revision !== this.#follower.revision) {
+      this.#follower = new Follower(range, revision, false);
+      this.#range = range;
+      this.#events.clear();
     }
-    clearInterval(timer);
-    draw();
+
+    const doubt = !this.#chosen && source.prefixDoubt(prefix);
+    fill(this.#doubt, doubt && h("p.notice", doubt));
+    this.#setRunning(new AbortController());
+    this.#follow();
+  }
+
+  async #follow() {
+    const signal = AbortSignal.any([this.#visit, this.#running.signal]);
+    const timer = setInterval(() => this.#draw(), DRAW_MS);
+    signal.addEventListener("abort", () => clearInterval(timer));
+    const listener = {
+      onEvent: (event) => this.#events.addEvent(event),
+      onGap: (text) => this.#events.addGap(text),
+      onConnection: (isConnected) => this.#showConnection(isConnected),
+    };
+
+    fill(this.#status, "Connecting…");
+    try {
+      await this.#follower.run(listener, signal);
+    } catch (error) {
+      this.#stop(failure(source.isDenied(error) ? DENIAL : error));
+    }
+  }
+
+  #showConnection(isConnected) {
+    if (isConnected) return fill(this.#status, badge("Watching", "good"));
+
+    const { revision } = this.#follower;
+    const position = revision > 0n && ` The watch continues at revision ${revision}.`;
+    fill(this.#status, badge("Reconnecting", "warn"), position);
+  }
+
+  #draw() {
+    this.#events.draw();
+    const position = String(this.#follower.revision);
     // The next start continues here, so no event is missed.
-    from.value = next || "";
-    prefix.readOnly = from.readOnly = false;
-    fill(toggle, "Start");
-    running = undefined;
+    this.#from.value = position === "0" ? "" : position;
+
+    const revision = this.#events.firstRevision ?? position;
+    const watch = { prefix: this.#prefix.value, range: this.#range, revision };
+    remember("watch", this.#running ? watch : null);
   }
 
-  function receive(event) {
-    total++;
-    if (pending.push(event) > ROWS_MAX) pending.shift();
-    pendingBytes += event.kv.key.length + (event.kv.value?.length ?? 0);
-    if (pendingBytes > PENDING_BYTES_MAX) draw();
+  #stop(status) {
+    this.#running.abort();
+    this.#setRunning(undefined);
+    this.#draw();
+    fill(this.#status, status);
   }
 
-  function draw() {
-    rows.prepend(...pending.reverse().map(eventRow));
-    [pending, pendingBytes] = [[], 0];
-    while (rows.children.length > ROWS_MAX) rows.lastChild.remove();
-    patch(
-      counter,
-      format.plural(total, "event"),
-      total > ROWS_MAX && `, the last ${ROWS_MAX} shown`,
-    );
+  #setRunning(running) {
+    this.#running = running;
+    this.#prefix.readOnly = this.#from.readOnly = Boolean(running);
+    fill(this.#toggle, running ? "Stop" : "Start");
   }
-}
-
-function eventRow({ type, kv }) {
-  return row(
-    h("span.hint", format.clock(Date.now())),
-    kv.mod_revision,
-    type === "DELETE" ? badge("Delete", "bad") : badge("Put", "accent"),
-    keyLink(atob(kv.key)),
-    h("span.mono", label(atob(kv.value ?? ""))),
-  );
 }
