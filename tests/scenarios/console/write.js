@@ -196,7 +196,7 @@ async function signInOverAnEdit(ui) {
 async function timedOutChange({ page, see, click }) {
   const json = { code: 4, message: "no response within --command-timeout" };
   await page.route("**/kv/txn", (route) => route.fulfill({ status: 504, json }), { times: 1 });
-  await click("Save");
+  await click("Overwrite");
   await see("The request timed out. The change may still have been made.", "dialog");
   await click("Cancel");
   await click("Discard");

@@ -1,87 +1,96 @@
-// The versions of a key since it was created, and the difference between any two.
-//
-// The version before one is what a read finds at the revision before it. That costs one point read
-// for each version, where a watch would make the server go through the history of all keys.
+// The versions of a key, and the difference between any two.
 
 import * as api from "./api.js";
-import { diff } from "./diff.js";
-import { button, changeButton, empty, field, fill, h, load, scrolling } from "./dom.js";
-import { restoreKey } from "./edit.js";
+import { difference } from "./difference.js";
+import { button, changeButton, empty, failure, field, fill, h, load } from "./dom.js";
 import { plural } from "./format.js";
-import { formatsOf, render } from "./value.js";
+import { findDeletions, versionBefore } from "./keys/versions.js";
 
 const VERSIONS_PER_PAGE = 20;
+const COMPACTED = "Older versions have been compacted.";
 
-/** `mayChange` resolves to whether the user may restore a version. */
-export async function historyView(newest, mayChange, onChange) {
-  const versions = [newest];
+/**
+ * `newest` has its value. `mayChange` resolves to whether the user may restore a version, which
+ * `onRestore` is called with.
+ */
+export async function historyView(newest, mayChange, onRestore) {
+  const history = new History(newest);
   const body = h("div.fill");
   const footer = h("div.footer.spread");
-  const read = (select) => api.get(newest.key, { revision: select.value });
+  const read = (select) => history.read(select.selectedIndex);
   const compare = async () => {
-    await load(body, async () => difference(await read(from), await read(to)));
+    await load(body, async () => difference((await read(from)).value, (await read(to)).value));
     body.querySelector("del, ins")?.scrollIntoView({ block: "center" });
   };
-  const from = h("select", { onchange: compare }, option(newest));
-  const to = h("select", { onchange: compare }, option(newest));
+  const from = h("select", { onchange: compare });
+  const to = h("select", { onchange: compare });
 
-  const loadOlder = async () => {
-    const { older, end } = await olderVersions(versions.at(-1));
-    versions.push(...older);
-    for (const select of [from, to]) select.append(...older.map(option));
+  const showVersions = () => {
+    const { versions, end } = history;
+    for (const select of [from, to]) select.append(...versions.slice(select.length).map(option));
     const more = () => {
       from.focus();
-      load(fill(footer, "Loading…"), loadOlder);
+      load(fill(footer, "Loading…"), () => history.loadOlder().then(showVersions));
     };
     return [h("span", plural(versions.length, "version")), end ?? button("Load older", more)];
   };
-  fill(footer, await loadOlder());
-  if (versions.length === 1) return [fill(body, empty("There is no earlier version.")), footer];
+  await history.loadOlder();
+  fill(footer, showVersions());
+  if (history.versions.length === 1) {
+    return [fill(body, empty("There is no earlier version.")), footer];
+  }
 
   from.selectedIndex = 1;
   compare();
-  const restore = changeButton("Restore “From”", () => restoreKey(newest, from.value, onChange));
+  const restore = () => read(from).then(onRestore, (error) => fill(body, failure(error)));
   const toolbar = h("div.toolbar", field("From", from), field("To", to));
-  mayChange.then((isAllowed) => isAllowed && toolbar.append(restore));
+  const offer = () => toolbar.append(changeButton("Restore “From”", restore));
+  mayChange.then((isAllowed) => isAllowed && offer());
   return [toolbar, body, footer];
 }
 
-function option({ version, mod_revision }) {
-  return h("option", { value: mod_revision }, `Version ${version}, revision ${mod_revision}`);
+function option({ version, mod_revision, deletedAt }) {
+  const end = deletedAt && `, deleted at ${deletedAt}`;
+  return h("option", `Version ${version}, revision ${mod_revision}`, end);
 }
 
-/** Returns a page of the versions before one, and why there are no more if that is so. */
-async function olderVersions(current) {
-  const older = [];
-  while (current.version !== "1") {
-    if (older.length === VERSIONS_PER_PAGE) return { older };
-    const revision = String(BigInt(current.mod_revision) - 1n);
-    try {
-      current = await api.get(current.key, { revision, keys_only: true });
-    } catch (error) {
-      if (error.code !== api.Code.OUT_OF_RANGE) throw error;
-      return { older, end: "Older versions have been compacted." };
-    }
-    older.push(current);
+class History {
+  /** Why there are no older versions, once that is known. */
+  end;
+  #deletions;
+
+  constructor(newest) {
+    /** The loaded versions, newest first. */
+    this.versions = [newest];
   }
-  return { older, end: `Created at revision ${current.mod_revision}.` };
-}
 
-async function difference({ value: before }, { value: after }) {
-  if (before === after) return empty("The two values are equal.");
-  const formats = formatsOf(before);
-  const format = formatsOf(after).find((each) => formats.includes(each));
-  const sides = await Promise.all([render(before, format), render(after, format)]);
-  const lines = diff(sides[0].lines, sides[1].lines);
-  const tags = { "-": "del", "+": "ins", " ": "div" };
-  const code = h(
-    "pre.diff",
-    lines.map(({ sign, text }) => h(tags[sign], `${sign} ${text}`)),
-  );
-  const looksEqual = lines.every(({ sign }) => sign === " ");
-  return [
-    sides.some(({ isCut }) => isCut) && h("p.notice", "Only the beginnings are compared."),
-    looksEqual && h("p.notice", "The values differ in bytes that are not shown here."),
-    scrolling("Difference", code),
-  ];
+  /** Returns a loaded version with its value. */
+  async read(at) {
+    const version = this.versions[at];
+    if (at === 0) return version;
+    return api.get(version.key, { revision: version.readAt });
+  }
+
+  /** Loads a page. The costly search for deletions starts only if the page would be empty. */
+  async loadOlder() {
+    for (let loaded = 0; loaded < VERSIONS_PER_PAGE && !this.end; loaded++) {
+      const { key, mod_revision } = this.versions.at(-1);
+      let older = await versionBefore(key, mod_revision, { keys_only: true });
+      if (!older && loaded > 0 && !this.#deletions) return;
+      older ??= await this.#deletedBefore(key, mod_revision);
+
+      if (older === "compacted") this.end = COMPACTED;
+      else if (older) this.versions.push(older);
+      else this.end = `Created at revision ${mod_revision}.`;
+    }
+  }
+
+  async #deletedBefore(key, revision) {
+    this.#deletions ??= await findDeletions(key, revision);
+    const deletedAt = this.#deletions.findLast((each) => BigInt(each) < BigInt(revision));
+    if (!deletedAt) return undefined;
+
+    const last = await versionBefore(key, deletedAt, { keys_only: true });
+    return typeof last === "object" ? { ...last, deletedAt } : last;
+  }
 }

@@ -103,6 +103,11 @@ export class Tree {
     }
   }
 
+  /** Returns the loaded entry of a folder, if it has one. */
+  folderEntry(path) {
+    return this.#rows.find(({ entry }) => entry?.isFolder && entry.path === path)?.entry;
+  }
+
   /** Marks a key as selected without moving to it. */
   mark(key) {
     this.#selected = key;

@@ -1,4 +1,4 @@
-// The last value of a deleted key, and its restoration.
+// The last versions of a deleted key, and its restoration.
 //
 // Invariants:
 // - A restore succeeds only while the key is absent.
@@ -6,14 +6,18 @@
 //   user agrees to make it permanent, because nothing would release a restored lock.
 
 import * as api from "../api.js";
-import { label } from "../bytes.js";
-import { badge, changeButton, dialog, facts, h } from "../dom.js";
-import { put } from "../edit.js";
+import { fullLabel } from "../bytes.js";
+import { dialog } from "../dialog.js";
+import { badge, changeButton, choices, facts, h, load } from "../dom.js";
+import { refreshAfter } from "../edit.js";
 import * as format from "../format.js";
+import { historyView } from "../history.js";
 import { valueView } from "../value.js";
+import { put } from "./change.js";
 import * as source from "./source.js";
+import { findDeletions, versionBefore } from "./versions.js";
 
-/** @typedef {{ key: string, value: string, lease?: string, mod_revision: string }} LastVersion */
+/** @typedef {import("./change.js").StoredKey} StoredKey */
 
 /**
  * Returns the view of a deleted key, or undefined if the server cannot find its last value.
@@ -21,33 +25,53 @@ import * as source from "./source.js";
  * @param {(key: string) => void} onChange
  */
 export async function deletedView(key, onChange) {
+  const deletedAt = await lastDeletion(key);
+  const last = deletedAt && (await versionBefore(key, deletedAt));
+  if (!last || last === "compacted") return undefined;
+
+  const range = source.rangeOfKey(key);
+  const mayChange = source.permissions().then((granted) => granted.mayChange(range));
+  const onRestore = (/** @type {StoredKey} */ version) => restore(version, onChange);
+  const body = h("div.fill");
+  /** @type {Record<string, () => Promise<unknown>>} */
+  const views = {
+    Value: async () => valueView(last.value),
+    History: () => historyView({ ...last, deletedAt }, mayChange, onRestore),
+  };
+  const showTab = (/** @type {string} */ name) => load(body, views[name]);
+  const tabs = choices("View", Object.keys(views), showTab);
+  const offer = () => tabs.after(changeButton("Restore", () => onRestore(last)));
+  mayChange.then((isAllowed) => isAllowed && offer());
+
+  const about = facts({
+    Size: format.size(last.value.length),
+    Modified: `revision ${last.mod_revision}`,
+    Deleted: `revision ${deletedAt}`,
+    Lease: last.lease ? h("span.mono", format.id(last.lease)) : "none",
+  });
+  const actions = h("div.actions", badge("Deleted", "bad"), tabs);
+  const title = h("div.spread", h("h2.mono", fullLabel(key)), actions);
+  return [h("div.heading", title, about), body];
+}
+
+/**
+ * @param {string} key
+ * @returns {Promise<string | undefined>}
+ */
+async function lastDeletion(key) {
   const request = { prefix: btoa(key), limit: 1, deleted: true };
   const response = await source.inspect("search", request).catch((error) => {
     // The user may be permitted to read this key, but not every key that starts with it.
     if (!source.isDenied(error)) throw error;
   });
-  const [match] = response?.matches ?? [];
-  if (!match || atob(match.key) !== key) return undefined;
-  const last = await api.get(key, { revision: String(BigInt(match.mod_revision) - 1n) });
-  if (!last) return undefined;
+  if (!response) return (await findDeletions(key)).at(-1);
 
-  const actions = h("div.actions", badge("Deleted", "bad"));
-  source.permissions().then((granted) => {
-    if (!granted.mayChange(source.rangeOfKey(key))) return;
-    actions.append(changeButton("Restore", () => restore(last, onChange)));
-  });
-  const about = facts({
-    Size: format.size(last.value.length),
-    Modified: `revision ${last.mod_revision}`,
-    Deleted: `revision ${match.mod_revision}`,
-    Lease: last.lease ? h("span.mono", format.id(last.lease)) : "none",
-  });
-  const title = h("div.spread", h("h2.mono", label(key)), actions);
-  return [h("div.heading", title, about), h("div.fill", valueView(last.value))];
+  const [match] = response.matches ?? [];
+  return match && atob(match.key) === key ? match.mod_revision : undefined;
 }
 
 /**
- * @param {LastVersion} last
+ * @param {StoredKey} version
  * @param {(key: string) => void} onChange
  */
 async function restore({ key, value, lease, mod_revision }, onChange) {
@@ -65,8 +89,8 @@ async function restore({ key, value, lease, mod_revision }, onChange) {
   const absent = { key, mod_revision: "0", lease: isExpired ? undefined : lease };
   dialog({
     title: `Restore the value of revision ${mod_revision}?`,
-    body: [h("p.mono", label(key)), lease && aboutLease],
+    body: [h("p.mono", fullLabel(key)), lease && aboutLease],
     verb: "Restore",
-    action: () => put(absent, value).then(onChange),
+    action: () => refreshAfter(put(absent, value), key, onChange),
   });
 }

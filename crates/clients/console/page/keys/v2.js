@@ -3,9 +3,10 @@
 // The v2 API cannot page a directory or omit its values, so opening one reads all of its children.
 
 import * as api from "../api.js";
-import { fromText, label, toText } from "../bytes.js";
+import { fromText, fullLabel, toText } from "../bytes.js";
 import { button, empty, facts, failure, fill, h, load } from "../dom.js";
 import * as format from "../format.js";
+import { onRecovery } from "../monitor.js";
 import { Tree } from "../tree.js";
 import { valueView } from "../value.js";
 
@@ -26,8 +27,11 @@ const PROBLEMS = new Map([
   [404, "This server does not serve the v2 API."],
 ]);
 
-/** @param {HTMLElement} root */
-export function v2Keys(root) {
+/**
+ * @param {HTMLElement} root
+ * @param {{ signal: AbortSignal }} visit
+ */
+export function v2Keys(root, { signal }) {
   const tree = new Tree("v2 keys", listDirectory);
   const hint = "v2 keys are separate from v3 keys. Names that start with _ are not listed.";
   const detail = h("section.card.pane.detail", empty(hint));
@@ -51,6 +55,7 @@ export function v2Keys(root) {
   const footer = h("div.footer.spread", status, button("Reload", reload));
   fill(root, h("div.split.keys", h("div.card.pane.browser", tree.element, footer), detail));
   reload();
+  onRecovery(reload, signal);
 }
 
 /**
@@ -76,7 +81,7 @@ async function keyView(key) {
     Modified: `index ${modifiedIndex}`,
     TTL: ttl === undefined ? "none" : format.duration(ttl),
   });
-  return [h("div.heading", h("h2.mono", label(key)), about), h("div.fill", valueView(bytes))];
+  return [h("div.heading", h("h2.mono", fullLabel(key)), about), h("div.fill", valueView(bytes))];
 }
 
 /**

@@ -4,7 +4,7 @@
 // and the open folders whose totals have changed.
 
 import * as api from "../api.js";
-import { fromText, label } from "../bytes.js";
+import { fromText, fullLabel, label } from "../bytes.js";
 import {
   button,
   changeButton,
@@ -18,13 +18,14 @@ import {
   keyAddress,
   load,
 } from "../dom.js";
-import { createKey, deleteKey, editKey, isEditable } from "../edit.js";
+import { createKey, deleteKey, editKey, isEditable, restoreKey } from "../edit.js";
 import * as format from "../format.js";
 import { historyView } from "../history.js";
 import { deletedView } from "../keys/deleted.js";
 import { prefixView } from "../keys/prefix.js";
 import { search } from "../keys/search.js";
 import * as source from "../keys/source.js";
+import { onRecovery } from "../monitor.js";
 import { Tree } from "../tree.js";
 import { valueView } from "../value.js";
 
@@ -61,7 +62,7 @@ class KeysPage {
 
   constructor() {
     this.#tree.onSelect = this.#matches.onSelect = (entry) => {
-      if (entry.isFolder) return this.#showPrefix(entry);
+      if (entry.isFolder) return this.#showFolder(entry);
       // On a phone, the details are below the tree.
       this.#showKey(entry.path).then(() => this.#detail.scrollIntoView({ block: "nearest" }));
     };
@@ -70,6 +71,11 @@ class KeysPage {
       this.#listing.abort();
       clearTimeout(typing);
       typing = setTimeout(() => this.#update(), TYPING_PAUSE_MS);
+    };
+    this.#text.onkeydown = ({ key }) => {
+      // On etcd, this is the only way to find a deleted key.
+      if (key !== "Enter" || !this.#isDeleted || !this.#text.value) return;
+      this.#showKey(fromText(this.#text.value));
     };
     const kinds = choices("Kind of keys", ["Live", "Deleted"], (kind) => {
       this.#isDeleted = kind === "Deleted";
@@ -93,7 +99,9 @@ class KeysPage {
     fill(root, this.#element);
     this.#tree.resume();
     this.#offerCreate();
+    onRecovery(() => this.#recover(), signal);
     if (linkedKey) {
+      if (linkedKey !== this.#key) fill(this.#detail);
       this.#text.value = "";
       if (!linkedKey.startsWith(fromText(this.#prefix.value))) this.#prefix.value = "";
     }
@@ -119,6 +127,15 @@ class KeysPage {
     if (this.#key && this.#tree.root.path === fromText(this.#prefix.value))
       this.#showKey(this.#key);
     else this.#clearSelection();
+    await this.#update(() => true);
+  }
+
+  /** Loads again what may have failed. Details that are complete keep their tab and position. */
+  async #recover() {
+    this.#offerCreate();
+    const hasFailed = this.#detail.ariaBusy || this.#detail.querySelector(".notice.bad");
+    if (hasFailed && this.#key) this.#showKey(this.#key);
+    else if (hasFailed) this.#clearSelection();
     await this.#update(() => true);
   }
 
@@ -152,7 +169,8 @@ class KeysPage {
     const { keys, error } = this.#tree.root;
     if (error) return fill(this.#status, failure(error));
     fill(this.#status, format.plural(keys, "key"));
-    if (!this.#key && this.#detail.firstChild?.matches(".empty")) this.#showSummary();
+    const isVacant = !this.#detail.ariaBusy && this.#detail.firstChild?.matches(".empty");
+    if (!this.#key && isVacant) this.#showSummary();
     source.permissions().then((granted) => {
       const isPartial = !granted.mayRead(source.rangeOfPrefix(prefix));
       if (isPartial && !signal.aborted) this.#status.append(" that you may read");
@@ -202,9 +220,17 @@ class KeysPage {
     return load(this.#detail, () => keyView(key, this.#onChange));
   }
 
-  #showPrefix(folder) {
+  /** The folder's totals are as old as its parent's listing, so it is counted again. */
+  #showFolder(folder) {
+    const { path } = folder;
     this.#setKey(undefined);
-    load(this.#detail, async () => this.#prefixView(folder));
+    load(this.#detail, async () => {
+      const keys = await source.countPrefix(path);
+      if (keys === folder.keys) return this.#prefixView(folder);
+
+      await this.#update((other) => path.startsWith(other) || other.startsWith(path));
+      return this.#prefixView(this.#tree.folderEntry(path) ?? { path, keys });
+    });
   }
 
   #prefixView(folder) {
@@ -217,7 +243,7 @@ class KeysPage {
     const path = fromText(this.#prefix.value);
     this.#setKey(undefined);
     load(this.#detail, async () => {
-      const { keys } = await source.listFolder(path, "", false);
+      const keys = await source.countPrefix(path);
       return this.#prefixView({ path, keys });
     });
     if (path !== this.#tree.root.path) {
@@ -228,7 +254,8 @@ class KeysPage {
 
   #showSummary() {
     const { path, keys } = this.#tree.root;
-    this.#showPrefix({ path, keys });
+    this.#setKey(undefined);
+    load(this.#detail, async () => this.#prefixView({ path, keys }));
   }
 
   #clearSelection() {
@@ -249,7 +276,7 @@ function input(name, more) {
 }
 
 async function keyView(key, onChange) {
-  const title = h("h2.mono", label(key));
+  const title = h("h2.mono", fullLabel(key));
   const without = (reason) => [h("div.heading", title), empty(reason)];
   let found;
   try {
@@ -266,7 +293,7 @@ async function keyView(key, onChange) {
   const body = h("div.fill");
   const views = {
     Value: async () => valueView(found.value),
-    History: () => historyView(found, mayChange, onChange),
+    History: () => historyView(found, mayChange, (it) => restoreKey(found, it, onChange)),
   };
   const tabs = choices("View", Object.keys(views), (name) => load(body, views[name]));
   mayChange.then((isAllowed) => {
