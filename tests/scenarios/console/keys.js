@@ -364,7 +364,8 @@ async function prefixExportAndDelete(ui) {
   await click("Delete prefix");
   await see("Delete 5 live keys?", "dialog");
   await confirm("/gone/");
-  await see(new RegExp(`etcdctl --endpoints=\\S+ undo --prefix --rev=${revision} /gone/`));
+  const revisions = `--rev=${revision} --unchanged-since=${Number(revision) + 1}`;
+  await see(new RegExp(`etcdctl --endpoints=\\S+ undo --prefix ${revisions} /gone/`));
   await see("2,011 keys");
   await cluster.call("lease/revoke", { ID: 102 });
 

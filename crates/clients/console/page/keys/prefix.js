@@ -1,15 +1,16 @@
-// The summary of a prefix, with its export and deletion.
+// The summary of a prefix, with its export.
 //
-// Invariants:
-// - An export is complete and read at one revision, or no file is saved.
-// - A delete fails if a key with the prefix was created or modified after the keys were counted.
+// Invariant: an export is complete and read at one revision, or no file is saved.
 
-import * as api from "../api.js";
-import { label, toText } from "../bytes.js";
-import { button, changeButton, dialog, empty, facts, field, fill, h, load, words } from "../dom.js";
+import { fullLabel, toText } from "../bytes.js";
+import { button, changeButton, empty, facts, fill, h, load } from "../dom.js";
 import * as format from "../format.js";
+import { shellWord } from "../shell.js";
 import { saveFile } from "../value.js";
+import { useCommand } from "./command.js";
+import { confirmDelete } from "./remove.js";
 import * as source from "./source.js";
+import { undoView } from "./undo.js";
 
 /** The browser builds the file in memory. */
 const EXPORT_KEYS_MAX = 100_000;
@@ -18,12 +19,6 @@ const EXPORT_BYTES_MAX = 64_000_000;
 const PAGE_KEYS_MIN = 16;
 const PAGE_KEYS_MAX = 4096;
 const PAGE_BYTES = 1 << 20;
-/** The guard of a delete makes every member read all the keys while it applies the transaction. */
-const DELETE_KEYS_MAX = 100_000;
-/** The confirmation of a delete names this many keys. */
-const NAMED_KEYS_MAX = 5;
-/** A prefix that is harder to type is confirmed with its number of keys. */
-const TYPEABLE = /^[!-~]{1,60}$/;
 
 /**
  * @param {import("./source.js").Entry} folder
@@ -43,13 +38,18 @@ export function prefixView({ path, keys, bytes, isEstimate }, onChange, signal) 
   const download = () =>
     body.ariaBusy ||
     load(body, () => exportPrefix(path, (text) => fill(body, empty(text)), signal));
-  const onDeleted = (/** @type {unknown} */ report) => {
+  const undo = h("div.undo", { tabindex: 0, role: "group", "aria-label": "Deletions" });
+  const showUndo = () => load(undo, () => undoView(path));
+  const onDeleted = (/** @type {boolean} */ hadKeys) => {
     fill(actions);
     fill(about);
-    fill(body, report);
+    fill(body, !hadKeys && empty("The keys had already been deleted."));
+    showUndo();
     onChange();
   };
   const remove = () => body.ariaBusy || load(body, () => confirmDelete(path, onDeleted));
+
+  showUndo();
   source.permissions().then((granted) => {
     const range = source.rangeOfPrefix(path);
     fill(
@@ -61,8 +61,8 @@ export function prefixView({ path, keys, bytes, isEstimate }, onChange, signal) 
     );
     if (granted.isRestricted && !path) fill(body, grantsView(granted));
   });
-  const title = path ? h("h2.mono", label(path)) : h("h2", "All keys");
-  return [h("div.heading", h("div.spread", title, actions), about), body];
+  const title = path ? h("h2.mono", fullLabel(path)) : h("h2", "All keys");
+  return [h("div.heading", h("div.spread", title, actions), about), undo, body];
 }
 
 /** @param {source.Permissions} granted */
@@ -117,76 +117,4 @@ function exportLine({ key, value = "", lease }) {
   const fields = { ...encode("key", key), ...encode("value", atob(value)) };
   const id = lease && BigInt.asUintN(64, BigInt(lease)).toString(16);
   return `${JSON.stringify({ ...fields, lease: id })}\n`;
-}
-
-/**
- * Counts the keys and opens the confirmation. Returns the pane's content in the meantime.
- * @param {string} prefix
- * @param {(report: unknown) => void} onDeleted
- */
-async function confirmDelete(prefix, onDeleted) {
-  const range = source.encodeRange(source.rangeOfPrefix(prefix));
-  // The count is linearizable, so a lagging member cannot understate it.
-  const request = { ...range, keys_only: true, limit: NAMED_KEYS_MAX };
-  const { count = "0", kvs = [], header } = await api.call("kv/range", request);
-  if (count === "0") return empty("No key has this prefix.");
-  if (Number(count) > DELETE_KEYS_MAX) {
-    const reason = `The console deletes up to ${format.count(DELETE_KEYS_MAX)} keys at once. Use:`;
-    return useCommand(reason, `del --prefix ${operand(prefix)}`, prefix);
-  }
-  const expected = TYPEABLE.test(prefix) ? prefix : count;
-  const typed = h("input.mono", { required: "", spellcheck: false, autocapitalize: "off" });
-  const mod_revision = String(BigInt(header.revision) + 1n);
-  const action = async () => {
-    if (typed.value !== expected) throw new Error(`Type ${expected} to confirm.`);
-    const compare = [{ ...range, target: "MOD", result: "LESS", mod_revision }];
-    const txn = await api.call("kv/txn", { compare, success: [{ request_delete_range: range }] });
-    if (!txn.succeeded) {
-      throw new Error("Keys have changed since they were counted. Nothing was deleted.");
-    }
-    const deleted = Number(txn.responses[0].response_delete_range.deleted ?? 0);
-    if (!deleted) return onDeleted(empty("The keys had already been deleted."));
-    const report = `Deleted ${format.plural(deleted, "key")}. To undo before a compaction, use:`;
-    const before = BigInt(txn.header.revision) - 1n;
-    onDeleted(useCommand(report, `undo --prefix --rev=${before} ${operand(prefix)}`, prefix));
-  };
-  const names = kvs.map((/** @type {{ key: string }} */ { key }) => h("li.mono", label(atob(key))));
-  const others = Number(count) - names.length;
-  dialog({
-    title: `Delete ${format.plural(Number(count), "live key")}?`,
-    body: [
-      h("p", "Every live key that starts with ", h("code", label(prefix)), " is deleted:"),
-      h("ul.names", names, others > 0 && h("li", `and ${format.count(others)} more`)),
-      field(`Type ${expected} to confirm`, typed),
-    ],
-    verb: "Delete",
-    action,
-  });
-  return empty("Select a key to see its value and history.");
-}
-
-/**
- * @param {string} text
- * @param {string} command
- * @param {string} prefix
- */
-function useCommand(text, command, prefix) {
-  if (prefix.includes("\0")) {
-    return h("p.notice", `${text} a client library. A command line cannot contain this prefix.`);
-  }
-  return [h("p", { role: "status" }, text), h("code.command", words(api.command(command)))];
-}
-
-/** @param {string} bytes */
-function operand(bytes) {
-  return `${bytes.startsWith("-") ? "-- " : ""}${shellWord(bytes)}`;
-}
-
-/** @param {string} bytes */
-function shellWord(bytes) {
-  if (/^[\w./:@+-]+$/.test(bytes)) return bytes;
-  if (/^[ -~]*$/.test(bytes)) return `'${bytes.replaceAll("'", "'\\''")}'`;
-  const escape = (/** @type {string} */ byte) =>
-    `\\x${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
-  return `$'${bytes.replace(/[^\w./-]/g, escape)}'`;
 }
