@@ -52,6 +52,7 @@ static FILES: &[StaticFile] = embed! {
     "keys/change.js",
     "keys/command.js",
     "keys/deleted.js",
+    "keys/match.js",
     "keys/prefix.js",
     "keys/remove.js",
     "keys/search.js",

@@ -3,6 +3,7 @@
 // quoin searches on the server with `Search`. On etcd, the page reads names page by page and keeps
 // only the matches. A page can be empty although later ones are not.
 
+import { matcher, sharedBytes } from "./match.js";
 import * as source from "./source.js";
 
 /**
@@ -50,16 +51,18 @@ async function searchRanges({ text, isDeleted }, start, ranges) {
   // `Search` takes only prefixes, while a role can grant any range.
   const [prefix] = ranges.filter(({ to }) => to === rest.to).map(source.prefixOfRange);
   if (prefix !== undefined) {
-    const bytes = { prefix: btoa(prefix), text: btoa(text), start: btoa(rest.from) };
+    const bytes = { prefix: btoa(prefix), text: btoa(sharedBytes(text)), start: btoa(rest.from) };
     const request = { ...bytes, limit: PAGE_MATCHES, deleted: isDeleted };
     /** @type {{ matches?: { key: string }[], next?: string } | undefined} */
     const response = await source.inspect("search", request);
     if (response) {
-      const entries = (response.matches ?? []).map(({ key }) => ({ path: atob(key) }));
+      const keys = (response.matches ?? []).map(({ key }) => atob(key));
+      const entries = keys.filter(matcher(text)).map((path) => ({ path }));
       return { entries, next: atob(response.next ?? "") || afterRange };
     }
     if (isDeleted) {
-      throw new Error("This server cannot list deleted keys. Use etcdctl history or etcdctl undo.");
+      const hint = "To open one, type its full name in the search, and press Enter.";
+      throw new Error(`This server cannot list deleted keys. ${hint}`);
     }
   }
   if (isDeleted) return { entries: [], next: afterRange };
@@ -74,16 +77,7 @@ async function searchRanges({ text, isDeleted }, start, ranges) {
  */
 async function scan(range, text) {
   const { pairs, more } = await source.readPage(range, SCANNED_KEYS, { keys_only: true });
-  const wanted = foldCase(text);
-  const matches = pairs.map(({ key }) => key).filter((key) => foldCase(key).includes(wanted));
+  const matches = pairs.map(({ key }) => key).filter(matcher(text));
   const entries = matches.slice(0, PAGE_MATCHES).map((path) => ({ path }));
   return { entries, next: matches[PAGE_MATCHES] ?? (more ? `${pairs.at(-1)?.key}\0` : "") };
-}
-
-/**
- * Folds only ASCII, because the other characters of a byte string are not letters.
- * @param {string} bytes
- */
-function foldCase(bytes) {
-  return bytes.replace(/[A-Z]+/g, (letters) => letters.toLowerCase());
 }
