@@ -144,6 +144,7 @@ async function changes(ui) {
 
   await ui.go("Leases");
   await click("Revoke");
+  await see("/app/colour", "dialog");
   await click("Revoke");
   await see("0 leases");
   assert.equal(await cluster.get("/app/colour"), undefined);

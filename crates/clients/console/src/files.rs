@@ -61,6 +61,7 @@ static FILES: &[StaticFile] = embed! {
     "keys/v2.js",
     "keys/validate.js",
     "keys/versions.js",
+    "leases/keys.js",
     "main.js",
     "members.js",
     "monitor.js",

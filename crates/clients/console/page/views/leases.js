@@ -4,25 +4,17 @@
 // two refreshes the countdown runs on the browser's clock.
 
 import * as api from "../api.js";
-import {
-  button,
-  changeButton,
-  dialog,
-  failure,
-  fill,
-  h,
-  keyLink,
-  load,
-  patch,
-  row,
-  table,
-} from "../dom.js";
+import { fromText } from "../bytes.js";
+import { button, changeButton, failure, fill, h, patch, row, table } from "../dom.js";
 import * as format from "../format.js";
 import * as source from "../keys/source.js";
+import { KeyList, mayRevoke, revokeLease } from "../leases/keys.js";
 import { repeat } from "../monitor.js";
 
 const PAGE_LEASES = 25;
-const KEYS_SHOWN_MAX = 20;
+/** A search finds the leases of this many keys with its prefix. */
+const SEARCHED_KEYS_MAX = 1000;
+const TYPING_PAUSE_MS = 200;
 const REFRESH_MS = 3000;
 const TICK_MS = 500;
 /** A longer list of IDs is only loaded again on request, because the API cannot page it. */
@@ -34,15 +26,24 @@ export function show(root, { signal, params }) {
   /** Listing needs read permission on the keys of all leases. Without it, only lookups work. */
   let mayList = true;
   let shown = new Map();
+  /** A link names one lease, whereas typed text can be a part of an ID. */
+  let isLinked = params.has("id");
+  /** The leases of the keys that start with the searched text. */
+  let byKey = { ids: [], isPartial: false };
+  let typing;
 
-  const name = "Find a lease by ID";
+  const name = "Find a lease by ID or key prefix";
   const value = params.get("id") ?? "";
   const search = h("input", { type: "search", "aria-label": name, placeholder: name, value });
-  search.oninput = () => turnTo(0);
+  search.oninput = () => {
+    isLinked = false;
+    clearTimeout(typing);
+    typing = setTimeout(() => searchKeys().then(() => turnTo(0)), TYPING_PAUSE_MS);
+  };
   const previous = button("Previous", () => turnTo(page - 1));
   const next = button("Next", () => turnTo(page + 1));
   previous.disabled = next.disabled = true;
-  const toolbar = h("div.toolbar", search, button("Reload", reload), previous, next);
+  const toolbar = h("div.toolbar", search, button("Reload", reloadAll), previous, next);
   const headings = ["ID", "Remaining", "Granted", "Keys"];
   const list = table("Leases", api.settings.writable ? [...headings, "Action"] : headings, []);
   const rows = list.querySelector("tbody");
@@ -51,6 +52,29 @@ export function show(root, { signal, params }) {
   const refresh = () => (mayList && ids.length <= POLLED_IDS_MAX ? reload() : turnTo(page));
   repeat(refresh, REFRESH_MS, signal);
   repeat(() => shown.forEach((lease) => lease.tick()), TICK_MS, signal);
+
+  async function reloadAll() {
+    shown.forEach((lease) => lease.keys.refresh(true));
+    await searchKeys();
+    await reload();
+  }
+
+  async function searchKeys() {
+    const text = search.value;
+    const prefix = isLinked ? "" : fromText(text);
+    const found = await leasesOfPrefix(prefix).catch((error) => ({ ids: [], error }));
+    if (text === search.value) byKey = found;
+  }
+
+  function findIds() {
+    // etcdctl pads IDs with zeros.
+    const query = search.value.trim().toLowerCase().replace(/^0+/, "");
+    if (!mayList) return [...new Set([...parseId(query), ...byKey.ids])];
+
+    const matches = (id) => (isLinked ? id === query : id.includes(query));
+    const ofKeys = new Set(byKey.ids);
+    return ids.filter((ID) => matches(format.id(ID)) || ofKeys.has(ID));
+  }
 
   async function reload() {
     try {
@@ -65,10 +89,7 @@ export function show(root, { signal, params }) {
   }
 
   async function turnTo(wanted) {
-    // etcdctl pads IDs with zeros.
-    const query = search.value.trim().toLowerCase().replace(/^0+/, "");
-    const matches = (ID) => format.id(ID).includes(query);
-    const found = mayList ? (query ? ids.filter(matches) : ids) : parseId(query);
+    const found = findIds();
     const pages = Math.ceil(found.length / PAGE_LEASES) || 1;
     page = Math.max(0, Math.min(wanted, pages - 1));
     previous.disabled = page === 0;
@@ -82,11 +103,15 @@ export function show(root, { signal, params }) {
         signal,
       );
       times.forEach((time, at) => shown.get(onPage[at])?.update(time));
+      shown.forEach((lease) => lease.keys.refresh(false));
+      if (byKey.error) throw byKey.error;
       if (mayList) {
-        patch(status, `${format.plural(found.length, "lease")}, page ${page + 1} of ${pages}`);
+        const partial = byKey.isPartial && `, of the first ${format.count(SEARCHED_KEYS_MAX)} keys`;
+        const total = format.plural(found.length, "lease");
+        patch(status, total, partial, `, page ${page + 1} of ${pages}`);
       } else {
-        if (Number(times[0]?.TTL) < 0) showRows([]);
-        patch(status, "Your roles do not allow listing all leases. Enter the full ID of one.");
+        times.forEach(({ TTL }, at) => Number(TTL) < 0 && shown.get(onPage[at])?.element.remove());
+        patch(status, "Your roles do not allow listing all leases. Enter the full ID, or a key.");
       }
     } catch (error) {
       patch(status, failure(error));
@@ -103,6 +128,16 @@ export function show(root, { signal, params }) {
   }
 }
 
+async function leasesOfPrefix(prefix) {
+  if (!prefix) return { ids: [] };
+
+  const read = (range) => source.readPage(range, SEARCHED_KEYS_MAX, { keys_only: true });
+  const whole = async () => [await read(source.rangeOfPrefix(prefix))];
+  const pages = await source.readPermitted(prefix, whole, (parts) => Promise.all(parts.map(read)));
+  const ids = pages.flatMap(({ pairs }) => pairs.flatMap(({ lease }) => lease ?? []));
+  return { ids, isPartial: pages.some(({ more }) => more) };
+}
+
 /** Returns the decimal ID for a hexadecimal one, in a list that is empty if the text is no ID. */
 function parseId(text) {
   const isId = /^[0-9a-f]{1,16}$/.test(text);
@@ -114,16 +149,15 @@ function leaseRow(ID, onChange) {
   const bar = h("progress", { value: 0, "aria-hidden": true });
   const remaining = h("span", { role: "timer" });
   const granted = h("span");
-  const keys = h("div");
+  const keys = new KeyList(ID);
   const action = h("span");
   const revoke = changeButton("Revoke", () => revokeLease(ID, onChange));
   if (api.settings.writable) mayRevoke(ID).then((isAllowed) => fill(action, isAllowed && revoke));
-  const ontoggle = ({ target }) => target.open && load(keys, () => attachedKeys(ID));
   const element = row(
     h("span.mono", format.id(ID)),
     h("div.countdown", bar, remaining),
     granted,
-    h("details", { ontoggle }, h("summary", "Show keys"), keys),
+    keys.element,
     ...(api.settings.writable ? [action] : []),
   );
   const tick = () => {
@@ -137,39 +171,5 @@ function leaseRow(ID, onChange) {
     patch(granted, format.duration(grantedTTL));
     tick();
   };
-  return { element, tick, update };
-}
-
-/** Revoking needs write permission on every attached key. */
-async function mayRevoke(ID) {
-  const granted = await source.permissions();
-  if (!granted.isRestricted) return true;
-  const keys = await readKeys(ID).catch(() => undefined);
-  return keys?.every((key) => granted.mayChange(source.rangeOfKey(key)));
-}
-
-/** Returns the attached keys, or undefined if the user may not read all of them. */
-async function readKeys(ID) {
-  try {
-    const { keys = [] } = await api.call("lease/timetolive", { ID, keys: true });
-    return keys.map((key) => atob(key));
-  } catch (error) {
-    if (!source.isDenied(error)) throw error;
-  }
-}
-
-async function attachedKeys(ID) {
-  const keys = await readKeys(ID);
-  if (!keys) return h("div.hint", "Your roles do not allow reading all of its keys.");
-  const links = keys.slice(0, KEYS_SHOWN_MAX).map((key) => h("div", keyLink(key)));
-  return [links, h("div.hint", `${format.plural(keys.length, "key")} in all`)];
-}
-
-function revokeLease(ID, onChange) {
-  dialog({
-    title: `Revoke lease ${format.id(ID)}?`,
-    body: h("p", "All keys that are attached to it are deleted."),
-    verb: "Revoke",
-    action: () => api.call("lease/revoke", { ID }).then(onChange),
-  });
+  return { element, keys, tick, update };
 }
