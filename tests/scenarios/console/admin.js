@@ -3,6 +3,7 @@
 
 const assert = require("node:assert/strict");
 const { base64, cluster, run } = require("./browser.js");
+const { signIn } = require("./steps.js");
 
 const LIMIT = "__quoin/limits/prefix//app/";
 
@@ -16,12 +17,6 @@ async function seed() {
   }
   await cluster.call("auth/enable");
   cluster.headers.authorization = (await authenticate("root", "secret")).token;
-}
-
-async function signIn({ page, find, press }, name, password) {
-  await find("textbox", "User").fill(name);
-  await page.getByLabel("Password").fill(password);
-  await press("Enter");
 }
 
 /** Returns the table row whose first cell is `name`. */
@@ -100,8 +95,9 @@ async function limits(ui) {
   await confirm(ui, "Save");
   assert.equal((await cluster.get(LIMIT)).value, '{"bytes":1572864,"keys":10}');
 
-  await cluster.put(LIMIT, '{"keys":20}');
+  await see("1 of 10", "td");
   await click("Remove");
+  await cluster.put(LIMIT, '{"keys":20}');
   await click("Remove");
   await see("has changed since you loaded it", "dialog");
   await click("Cancel");

@@ -4,7 +4,7 @@
 // browser refuse `innerHTML`, so this is the only way to put data on the page.
 
 import { address } from "./address.js";
-import { Code, member, settings, userText } from "./api.js";
+import { Code, member } from "./api.js";
 import { label } from "./bytes.js";
 
 /** Buttons whose text starts like this get the class `danger`. */
@@ -170,34 +170,3 @@ export function choices(name, options, onChoice) {
 export const keyAddress = (key) => address("keys", "key", key);
 
 export const keyLink = (key) => h("a.mono", { href: keyAddress(key) }, label(key));
-
-/**
- * Returns the title of a dialog, and the cluster and user that it acts on.
- * @param {string} title
- */
-export function dialogHeading(title) {
-  const target = `${settings.cluster || location.host}, ${userText()}`;
-  return [h("h2", title), h("p.hint.target", target)];
-}
-
-/** Opens a modal form. It closes when `action` succeeds, and shows the error if that fails. */
-export function dialog({ title, body, verb, action }) {
-  const problem = h("div");
-  const submit = h(`button.primary${tone(verb)}`, verb);
-  const run = async () => {
-    if (problem.ariaBusy) return;
-    await load(problem, async () => {
-      await action();
-      modal.close();
-    });
-  };
-  const buttons = h(
-    "div.actions",
-    button("Cancel", () => modal.close()),
-    submit,
-  );
-  const content = form(run, dialogHeading(title), body, problem, buttons);
-  const modal = h("dialog", { "aria-label": title, onclose: () => modal.remove() }, content);
-  document.body.append(modal);
-  modal.showModal();
-}

@@ -15,3 +15,14 @@ export async function identify() {
     identity.isRestricted = error.code === api.Code.PERMISSION_DENIED;
   });
 }
+
+/** Returns whether authentication is known to be off. This costs a log entry. */
+export async function isAuthDisabled() {
+  try {
+    const { enabled } = await api.call("auth/status", {}, { timeoutMs: api.SHORT_TIMEOUT_MS });
+    return !enabled;
+  } catch {
+    // etcd 3.4 lacks the call, and later versions deny it to a restricted user.
+    return false;
+  }
+}

@@ -62,6 +62,8 @@ static FILES: &[StaticFile] = embed! {
     "keys/validate.js",
     "keys/versions.js",
     "leases/keys.js",
+    "limits/edit.js",
+    "limits/limit.js",
     "main.js",
     "members.js",
     "monitor.js",

@@ -1,8 +1,10 @@
 // Permissions, and the dialogs that change roles. Each calls `onChange` when it has succeeded.
 
 import * as api from "../api.js";
-import { fromText, label, prefixRange, visible } from "../bytes.js";
-import { badge, dialog, field, h } from "../dom.js";
+import { fromText, fullLabel, prefixRange, textLabel } from "../bytes.js";
+import { Warning, dialog } from "../dialog.js";
+import { badge, field, h } from "../dom.js";
+import { prefixDoubt } from "../keys/source.js";
 
 /** @typedef {{ permType?: keyof typeof ACCESS, key?: string, range_end?: string }} Permission */
 
@@ -19,7 +21,7 @@ export function describePermission({ permType = "READ", key = "", range_end }) {
  * @param {string | undefined} end
  */
 function describeRange(key, end) {
-  const code = (/** @type {string} */ base64) => h("code", label(atob(base64)));
+  const code = (/** @type {string} */ base64) => h("code", fullLabel(atob(base64)));
   if (!end) return ["key ", code(key)];
   if (atob(end) === "\0") return atob(key) <= "\0" ? "all keys" : ["from ", code(key)];
   if (end === prefixRange(atob(key)).range_end) return ["prefix ", code(key)];
@@ -43,7 +45,7 @@ export function addRole(onChange) {
  */
 export function deleteRole(role, onChange) {
   dialog({
-    title: `Delete the role ${visible(role)}?`,
+    title: `Delete the role ${textLabel(role)}?`,
     body: h("p", "Every user who has the role loses its permissions at once."),
     verb: "Delete",
     action: () => api.call("auth/role/delete", { role }).then(onChange),
@@ -66,17 +68,19 @@ export function grantPermission(name, onChange) {
   };
   const access = h("select", options(ACCESS));
   const scope = h("select", { onchange }, options(SCOPES));
+  const warning = new Warning(() => `${scope.value} ${key.value}`);
   onchange();
   dialog({
-    title: `Grant a permission to ${visible(name)}`,
+    title: `Grant a permission to ${textLabel(name)}`,
     body: [
       field("Access", access),
       field("Applies to", scope),
       fields,
       h("p.hint", "This replaces the role's permission on exactly the same keys, if it has one."),
     ],
-    verb: "Grant",
+    verb: () => warning.verb("Grant"),
     action: async () => {
+      if (scope.value === "prefix") await warning.raise(() => prefixDoubt(fromText(key.value)));
       const range = keyRange(scope.value, fromText(key.value), fromText(end.value));
       await api.call("auth/role/grant", { name, perm: { permType: access.value, ...range } });
       onChange();
@@ -104,7 +108,7 @@ function keyRange(scope, key, end) {
 export function revokePermission(role, permission, onChange) {
   const { key, range_end } = permission;
   dialog({
-    title: `Revoke this permission from ${visible(role)}?`,
+    title: `Revoke this permission from ${textLabel(role)}?`,
     body: h("p", describePermission(permission)),
     verb: "Revoke",
     action: () => api.call("auth/role/revoke", { role, key, range_end }).then(onChange),

@@ -3,9 +3,15 @@
 // Invariant: no dialog removes the current user or the user root, or takes the root role from them.
 
 import * as api from "../api.js";
-import { visible } from "../bytes.js";
-import { dialog, field, h } from "../dom.js";
+import { textLabel } from "../bytes.js";
+import { dialog } from "../dialog.js";
+import { field, h } from "../dom.js";
 
+const NO_PASSWORD =
+  "This user was added without a password, and cannot get one. Delete the user, and add it again.";
+const UNCHECKED =
+  "Authentication is off, so the new password cannot be tested. It has no effect for a user who " +
+  "was added without one.";
 const UNKNOWN_USER = "If your certificate or token names this user, you lose your own access.";
 
 /** @param {string} name A user who must be able to undo any change. */
@@ -37,20 +43,37 @@ export function addUser(onChange) {
 
 /**
  * @param {string} name
+ * @param {boolean} isAuthDisabled
  * @param {() => void} onChange
  */
-export function changePassword(name, onChange) {
+export function changePassword(name, isAuthDisabled, onChange) {
   const password = passwordFields();
   dialog({
-    title: `Change the password of ${visible(name)}`,
-    body: [h("p", "Clients that use the old password can no longer sign in."), password.fields],
+    title: `Change the password of ${textLabel(name)}`,
+    body: [
+      h("p", "Clients that use the old password can no longer sign in."),
+      isAuthDisabled && h("p.notice", UNCHECKED),
+      password.fields,
+    ],
     verb: "Change password",
     action: async () => {
       await api.call("auth/user/changepw", { name, password: password.read() });
-      if (name !== api.userName()) return onChange();
+      if (name !== api.userName()) return testPassword(name, password.read()).then(onChange);
       // The change has revoked this tab's token. If signing in fails, the page asks for a password.
       await api.signIn(name, password.read()).finally(() => location.reload());
     },
+  });
+}
+
+/**
+ * etcd accepts a new password for a user without one, and ignores it. Only a login tells.
+ * @param {string} name
+ * @param {string} password
+ */
+async function testPassword(name, password) {
+  const options = { timeoutMs: api.SHORT_TIMEOUT_MS };
+  await api.call("auth/authenticate", { name, password }, options).catch((cause) => {
+    if (/no password user/.test(cause.message)) throw new Error(NO_PASSWORD, { cause });
   });
 }
 
@@ -60,7 +83,7 @@ export function changePassword(name, onChange) {
  */
 export function deleteUser(name, onChange) {
   dialog({
-    title: `Delete the user ${visible(name)}?`,
+    title: `Delete the user ${textLabel(name)}?`,
     body: [h("p", "The user's clients lose access at once. Keys are not deleted."), ownRisk()],
     verb: "Delete",
     action: () => api.call("auth/user/delete", { name }).then(onChange),
@@ -74,10 +97,10 @@ export function deleteUser(name, onChange) {
  */
 export function grantRole(user, roles, onChange) {
   // No role is preselected, so that pressing Enter cannot grant root.
-  const options = roles.map((value) => h("option", { value }, visible(value)));
+  const options = roles.map((value) => h("option", { value }, textLabel(value)));
   const role = h("select", { required: "" }, h("option", { value: "" }, "Select a role"), options);
   dialog({
-    title: `Grant a role to ${visible(user)}`,
+    title: `Grant a role to ${textLabel(user)}`,
     body: field("Role", role),
     verb: "Grant",
     action: () => api.call("auth/user/grant", { user, role: role.value }).then(onChange),
@@ -91,7 +114,7 @@ export function grantRole(user, roles, onChange) {
  */
 export function revokeRole(name, role, onChange) {
   dialog({
-    title: `Revoke the role ${visible(role)} from ${visible(name)}?`,
+    title: `Revoke the role ${textLabel(role)} from ${textLabel(name)}?`,
     body: [h("p", "The user loses the role's permissions at once."), role === "root" && ownRisk()],
     verb: "Revoke",
     action: () => api.call("auth/user/revoke", { name, role }).then(onChange),

@@ -5,12 +5,15 @@
 import * as roles from "../access/roles.js";
 import * as users from "../access/users.js";
 import * as api from "../api.js";
-import { visible } from "../bytes.js";
+import { textLabel } from "../bytes.js";
 import { badge, button, card, changeButton, empty, fill, form, h, load, records } from "../dom.js";
-import { identity } from "../identity.js";
+import { identity, isAuthDisabled } from "../identity.js";
+import { onRecovery } from "../monitor.js";
 
 const ROWS_MAX = 100;
 const ONLY_ROOT = "Only users with the role root may list and change users and roles.";
+const AUTH_DISABLED =
+  "Authentication is off, so these users and roles restrict no client. To enable it, run ";
 const NO_QUORUM = "Users and roles can be read only while the cluster has a quorum.";
 
 export function show(root, { signal }) {
@@ -31,6 +34,7 @@ export function show(root, { signal }) {
   toolbar.hidden = true;
   fill(root, toolbar, lists);
   reload();
+  onRecovery(reload, signal);
 
   function reload() {
     return load(lists, () => content().catch(explain));
@@ -66,7 +70,7 @@ async function ownAccess(signal) {
   const requests = names.slice(0, ROWS_MAX).map((role) => ({ role }));
   const details = await api.callEach("auth/role/get", requests, signal);
   const rows = details.map((detail, at) => roleRow(names[at], detail));
-  const title = `Roles of ${visible(name)}`;
+  const title = `Roles of ${textLabel(name)}`;
   const list = rows.length ? records(title, ["Role", "Permissions"], rows) : empty("None.");
   return card(title, list, h("div.footer", ONLY_ROOT));
 }
@@ -86,14 +90,16 @@ async function usersAndRoles(query, signal, onChange) {
   };
   const { users: userNames = [] } = await api.call("auth/user/list");
   const { roles: roleNames = [] } = await api.call("auth/role/list");
+  const isDisabled = await isAuthDisabled();
   return [
+    isDisabled && h("p.notice", AUTH_DISABLED, h("code", api.command("auth enable"))),
     await section({
       title: "Users",
       headings: ["User", "Roles"],
       names: userNames,
       path: "auth/user/get",
       field: "name",
-      toRow: (name, detail) => userRow(name, detail, roleNames, onChange),
+      toRow: (name, detail) => userRow(name, detail, roleNames, isDisabled, onChange),
     }),
     await section({
       title: "Roles",
@@ -106,30 +112,30 @@ async function usersAndRoles(query, signal, onChange) {
   ];
 }
 
-function userRow(name, { roles: granted = [] }, allRoles, onChange) {
+function userRow(name, { roles: granted = [] }, allRoles, isDisabled, onChange) {
   const isKept = (role) => role === "root" && users.isProtected(name);
   const lines = granted.map((role) =>
     h(
       "div.permission",
-      badge(visible(role), "accent"),
+      badge(textLabel(role), "accent"),
       onChange && !isKept(role) && small("Revoke", () => users.revokeRole(name, role, onChange)),
     ),
   );
-  const cells = [h("strong", visible(name)), lines.length ? lines : h("span.hint", "None")];
+  const cells = [h("strong", textLabel(name)), lines.length ? lines : h("span.hint", "None")];
   if (!onChange) return cells;
   // The root role can be granted without having been added.
   const others = [...new Set([...allRoles, "root"])].filter((role) => !granted.includes(role));
   const actions = h(
     "div.actions.wrapping",
     others.length > 0 && changeButton("Grant role", () => users.grantRole(name, others, onChange)),
-    changeButton("Change password", () => users.changePassword(name, onChange)),
+    changeButton("Change password", () => users.changePassword(name, isDisabled, onChange)),
     !users.isProtected(name) && changeButton("Delete", () => users.deleteUser(name, onChange)),
   );
   return [...cells, actions];
 }
 
 function roleRow(name, { perm = [] }, onChange) {
-  const title = h("strong", visible(name));
+  const title = h("strong", textLabel(name));
   if (name === "root") return [title, "Everything", ...(onChange ? [""] : [])];
   const lines = perm.map((each) =>
     h(

@@ -26,10 +26,11 @@ use super::transcode::{from_json, to_json};
 use crate::message::{JSON, TEXT, read_body, respond};
 
 /// Calls that never modify data, regardless of the request.
-const READS: [&str; 18] = [
+const READS: [&str; 20] = [
     "/v3/auth/authenticate",
     "/v3/auth/role/get",
     "/v3/auth/role/list",
+    "/v3/auth/status",
     "/v3/auth/user/get",
     "/v3/auth/user/list",
     "/v3/cluster/member/list",
@@ -40,6 +41,7 @@ const READS: [&str; 18] = [
     "/v3/quoin/assess",
     "/v3/quoin/authenticate",
     "/v3/quoin/browse",
+    "/v3/quoin/clients",
     "/v3/quoin/member-states",
     "/v3/quoin/revision-at",
     "/v3/quoin/revision-times",
@@ -276,9 +278,9 @@ mod tests {
             names.collect::<Vec<_>>()
         };
         let reads = admitted(false);
-        let expected = "Authenticate RoleGet RoleList UserGet UserList MemberList Range \
+        let expected = "Authenticate RoleGet RoleList AuthStatus UserGet UserList MemberList Range \
                         LeaseLeases LeaseTimeToLive Status Assess AuthenticateLocally Browse \
-                        MemberStates RevisionAt RevisionTimes Search Watch";
+                        Clients MemberStates RevisionAt RevisionTimes Search Watch";
         assert_eq!(reads.join(" "), expected);
         let mut writes = admitted(true);
         writes.retain(|name| !reads.contains(name));
