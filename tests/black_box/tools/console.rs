@@ -3,6 +3,8 @@
 //! The browser flows are the scripts in `tests/scenarios/console`. `QUOIN_SCREENSHOTS=DIR` keeps
 //! their screenshots.
 
+mod changes;
+
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -22,6 +24,7 @@ const WRITABLE: (&str, &str) = ("console-writable", "true");
 /// A longer election timeout, because a starting browser saturates all cores and could otherwise
 /// trigger an election.
 const PATIENT: (&str, &str) = ("election-timeout", "2000");
+const CHEAP_PASSWORDS: (&str, &str) = ("bcrypt-cost", "4");
 const RANGE: [&str; 2] = ["-d", r#"{"key":"YQ=="}"#];
 
 /// Returns the command that runs a flow on the console at `link`.
@@ -31,6 +34,12 @@ fn flow(script: &str, link: &str, gateway: &str) -> Command {
     node.arg(scripts.join(script)).env("NODE_PATH", install::npm("console", &scripts));
     node.env("LINK", link).env("GATEWAY", gateway);
     node
+}
+
+/// Returns the command that runs a flow on the first member's own console.
+fn member_flow(script: &str, cluster: &Cluster) -> Command {
+    let url = &cluster.endpoints()[0];
+    flow(script, &format!("{url}/console/"), url)
 }
 
 /// Returns the command for a flow that kills the second and the third member.
@@ -173,7 +182,7 @@ fn keys_are_browsed_and_edited() {
 
 #[test]
 fn operators_edit_access_and_sign_in_without_a_quorum() {
-    let settings = [ENABLED, WRITABLE, PATIENT, ("bcrypt-cost", "4")];
+    let settings = [ENABLED, WRITABLE, PATIENT, CHEAP_PASSWORDS];
     let mut cluster = Cluster::start_with(&programs::subject_etcd(), 3, "console-admin", &settings);
     let [url, dead] = [0, 1].map(|position| cluster.endpoints().remove(position));
     pass(&mut outage_flow("admin.js", &mut cluster, &format!("{url}/console/")));
