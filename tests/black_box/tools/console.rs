@@ -4,6 +4,8 @@
 //! their screenshots.
 
 mod changes;
+mod director;
+mod outages;
 
 use std::ffi::OsString;
 use std::io::{BufRead as _, BufReader};
