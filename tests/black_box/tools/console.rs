@@ -5,6 +5,7 @@
 
 mod changes;
 mod director;
+mod identities;
 mod outages;
 
 use std::ffi::OsString;

@@ -3,13 +3,14 @@
 //   LINK         the address of the console
 //   GATEWAY      a member, to change the cluster behind the page's back
 //   SCREENSHOTS  the directory for screenshots, if any are wanted
+//   CERTIFICATE  the path of a client certificate for the browser, without `.pem` and `.key`
 
 const assert = require("node:assert/strict");
 const { execSync } = require("node:child_process");
 const axe = require("axe-core");
 const { chromium } = require("playwright-core");
 
-const { LINK, GATEWAY, SCREENSHOTS } = process.env;
+const { LINK, GATEWAY, SCREENSHOTS, CERTIFICATE } = process.env;
 const TIMEOUT_MS = 60_000;
 
 const base64 = (bytes) => Buffer.from(bytes).toString("base64");
@@ -40,7 +41,9 @@ async function run(steps) {
   const args = ["--disable-gpu", "--disable-lcd-text"];
   const browser = await chromium.launch({ executablePath, args });
   const viewport = { width: 1200, height: 740 };
-  const page = await browser.newPage({ viewport, ignoreHTTPSErrors: true });
+  const files = { certPath: `${CERTIFICATE}.pem`, keyPath: `${CERTIFICATE}.key` };
+  const clientCertificates = CERTIFICATE ? [{ origin: new URL(LINK).origin, ...files }] : [];
+  const page = await browser.newPage({ viewport, ignoreHTTPSErrors: true, clientCertificates });
   page.setDefaultTimeout(TIMEOUT_MS);
   const faults = [];
   const origins = new Set();
