@@ -53,13 +53,16 @@ pub(crate) const POLICY_EXTENSIONS: [&[u8]; 4] =
 /// The OID of RSA keys, and the key sizes that the crypto provider supports.
 const RSA: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
-/// OIDs that terminate the algorithm identifiers of the other supported keys: P-256, P-384, P-521
-/// and Ed25519.
-const CURVES: [&[u8]; 4] = [
+/// OIDs that terminate the algorithm identifiers of the other supported keys: P-256, P-384, P-521,
+/// Ed25519, and ML-DSA-44, 65 and 87.
+const OTHER_KEYS: [&[u8]; 7] = [
     b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07",
     b"\x06\x05\x2b\x81\x04\x00\x22",
     b"\x06\x05\x2b\x81\x04\x00\x23",
     b"\x06\x03\x2b\x65\x70",
+    b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x03\x11",
+    b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x03\x12",
+    b"\x06\x09\x60\x86\x48\x01\x65\x03\x04\x03\x13",
 ];
 
 /// The `keyCertSign` bit of the key usage extension.
@@ -197,9 +200,9 @@ impl<'a> Certificate<'a> {
         let mut parts = values(self.key);
         let (algorithm, key) = (parts.next()?.content, parts.next()?.content);
         if !algorithm.starts_with(RSA) {
-            let reason =
-                "unsupported key type: use RSA, ECDSA with P-256, P-384 or P-521, or Ed25519";
-            return (!CURVES.iter().any(|it| algorithm.ends_with(it))).then(|| reason.to_owned());
+            let reason = "unsupported key type: use RSA, ECDSA with P-256, P-384 or P-521, Ed25519 or ML-DSA";
+            let is_supported = OTHER_KEYS.iter().any(|it| algorithm.ends_with(it));
+            return (!is_supported).then(|| reason.to_owned());
         }
         let modulus = values(values(key.get(1..)?).next()?.content).next()?.content;
         let bits = 8 * modulus.len() - modulus.first()?.leading_zeros() as usize;

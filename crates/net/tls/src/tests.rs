@@ -587,6 +587,29 @@ async fn connector_verifies_and_presents_certificates_from_memory() {
     }
 }
 
+#[tokio::test]
+async fn both_sides_can_have_ml_dsa_certificates() {
+    for algorithm in [&rcgen::PKCS_ML_DSA_44, &rcgen::PKCS_ML_DSA_65, &rcgen::PKCS_ML_DSA_87] {
+        let Fixture { dir, settings, .. } = Fixture::new().with_clients();
+        let mut ca = params("authority");
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let [ca_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate_for(algorithm).unwrap());
+        let trusted = ca.self_signed(&ca_key).unwrap();
+        write_pem(&dir.0.join("ca.pem"), "CERTIFICATE", trusted.der(), 0o600).unwrap();
+
+        let signed = params(SERVER).signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
+        let certificate = signed.der().clone();
+        dir.write("server", &Leaf { certificate, key: key.serialize_der(), serial: 1.into() });
+
+        let acceptor = Acceptor::new(settings.clone()).unwrap();
+        let connector = Connector::with_pem(settings, InMemoryPem::default()).unwrap();
+        let [socket, accepted] = sockets().await.map(Socket::Tcp);
+        let (client, server) =
+            tokio::join!(connector.connect(socket, SERVER), acceptor.accept(accepted));
+        assert_eq!([client.is_ok(), server.is_ok()], [true; 2], "{algorithm:?}");
+    }
+}
+
 #[test]
 fn empty_or_ambiguous_ca_data_is_rejected() {
     let pem = InMemoryPem { trusted_ca: Some(Vec::new()), ..InMemoryPem::default() };

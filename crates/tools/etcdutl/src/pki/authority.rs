@@ -128,7 +128,7 @@ impl Authority {
         let key = blocks.iter().find(|it| it.label.ends_with("PRIVATE KEY") && !it.is_encrypted);
         let key = key.and_then(|block| KeyPair::try_from(block.der.as_slice()).ok());
         let key = key.ok_or_else(|| {
-            format!("{} has no unencrypted RSA, ECDSA or Ed25519 key", key_path.display())
+            format!("{} has no unencrypted RSA, ECDSA, Ed25519 or ML-DSA key", key_path.display())
         })?;
         if key.der_bytes() != certificate.fields().public_key() {
             return Err(format!("{} is not the key of {}", key_path.display(), path.display()));
