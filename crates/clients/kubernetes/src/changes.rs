@@ -5,7 +5,7 @@ use std::time::Duration;
 use quoin_gocompat::yaml::YamlNode;
 use similar::{ChangeTag, TextDiff};
 
-use crate::{DecodedValue, open};
+use crate::{DecodedValue, open_compressed};
 
 /// Lines of context around each change.
 const CONTEXT_LINES: usize = 2;
@@ -38,7 +38,7 @@ fn document(value: Option<&[u8]>) -> String {
     let Some(value) = value else {
         return String::new();
     };
-    match open(value) {
+    match open_compressed(value) {
         Ok(DecodedValue::Object { mut node, .. }) => {
             // `managedFields` changes on every write and would bury the real change.
             if let YamlNode::Map(fields) = &mut node
@@ -55,7 +55,8 @@ fn document(value: Option<&[u8]>) -> String {
 
 /// Returns the field manager that last changed a Kubernetes object, if `managedFields` records one.
 pub fn last_writer(value: &[u8]) -> Option<String> {
-    let Ok(DecodedValue::Object { node: YamlNode::Map(mut object), .. }) = open(value) else {
+    let Ok(DecodedValue::Object { node: YamlNode::Map(mut object), .. }) = open_compressed(value)
+    else {
         return None;
     };
     let Some(YamlNode::Map(mut metadata)) = object.remove("metadata") else { return None };

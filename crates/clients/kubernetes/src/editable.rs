@@ -2,7 +2,7 @@
 
 use quoin_gocompat::yaml::YamlNode;
 
-use crate::{DecodedValue, UnreadableValue, cbor, open, replace};
+use crate::{DecodedValue, PLAIN_BYTES_MAX, UnreadableValue, cbor, decompress, open, replace};
 
 /// A stored value, rendered for a text editor.
 #[derive(Debug)]
@@ -19,6 +19,7 @@ impl Editable {
     /// # Errors
     /// Fails if the value cannot be shown as text.
     pub fn new(name: &str, value: &[u8]) -> Result<Self, UnreadableValue> {
+        let value = &*decompress(value, PLAIN_BYTES_MAX)?;
         let (node, has_unknown_fields) = match open(value) {
             // JSON that is not a Kubernetes object is edited as is, keeping its formatting and
             // order.
@@ -44,6 +45,7 @@ impl Editable {
     }
 
     /// Converts the edited text to the value to store. Returns `None` if the value is unchanged.
+    /// The result is never compressed.
     ///
     /// # Errors
     /// Fails if the text is not valid YAML or not a valid object.
@@ -55,6 +57,8 @@ impl Editable {
         if edited == self.text {
             return Ok(None);
         }
+
+        let old = &*decompress(old, PLAIN_BYTES_MAX).map_err(|error| error.to_string())?;
         let value = if self.is_object {
             let file = quoin_gocompat::yaml::read(&edited)?;
             if file.has_more_documents {

@@ -4,7 +4,7 @@
 //! decode to an object with the fields that `kubectl` shows. `envelope` unwraps the message,
 //! `schema` lists the fields of every kind, `decode` and `encode` convert, and `special` handles
 //! types with a custom JSON form. `changes` diffs two values, and `editable` prepares a value for
-//! an editor.
+//! an editor. `compression` removes the frame that a value of any format can have.
 //!
 //! Invariants:
 //! - An unchanged object, or unchanged part of one, is written back byte for byte.
@@ -13,6 +13,7 @@
 
 mod cbor;
 mod changes;
+mod compression;
 mod decode;
 mod editable;
 mod encode;
@@ -29,6 +30,7 @@ use decode::DecodeState;
 use envelope::ObjectEnvelope;
 
 pub use changes::{difference, last_writer};
+pub use compression::{PLAIN_BYTES_MAX, decompress};
 pub use editable::Editable;
 
 /// The prefix of values that Kubernetes encrypts at rest.
@@ -53,6 +55,8 @@ pub enum DecodedValue {
 pub enum UnreadableValue {
     /// Kubernetes encrypted the value. Holds the provider, version and key name.
     Encrypted(String),
+    /// Kubernetes compressed the value. Holds the detail that prevents reading it.
+    Compressed(String),
     /// The kind is unknown to this release.
     UnknownKind(String),
     /// The value has a Kubernetes prefix but is malformed.
@@ -65,6 +69,7 @@ impl fmt::Display for UnreadableValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Encrypted(how) => write!(f, "the value is encrypted by Kubernetes ({how})"),
+            Self::Compressed(how) => write!(f, "the value is compressed by Kubernetes {how}"),
             Self::UnknownKind(kind) => write!(f, "unknown kind {kind}"),
             Self::Malformed(reason) => write!(f, "the value is malformed: {reason}"),
             Self::Binary => f.write_str("the value is neither text nor a Kubernetes object"),
@@ -72,11 +77,23 @@ impl fmt::Display for UnreadableValue {
     }
 }
 
-/// Decodes a stored value.
+/// Decodes a stored value, which may be compressed.
 ///
 /// # Errors
-/// Fails if the value is encrypted, malformed, binary or of an unknown kind.
+/// Fails as [`decompress`] and [`open`] do.
+pub fn open_compressed(value: &[u8]) -> Result<DecodedValue, UnreadableValue> {
+    open(&decompress(value, PLAIN_BYTES_MAX)?)
+}
+
+/// Decodes a plain value. The memory that this takes follows the size of `value`.
+///
+/// # Errors
+/// Fails if the value is compressed, encrypted, malformed, binary or of an unknown kind.
 pub fn open(value: &[u8]) -> Result<DecodedValue, UnreadableValue> {
+    if value.starts_with(compression::MAGIC) {
+        return Err(UnreadableValue::Compressed("and cannot be shown here".to_owned()));
+    }
+
     if let Some(rest) = value.strip_prefix(ENCRYPTED) {
         // Keep the provider, version and key name; the rest is ciphertext.
         let parts: Vec<&[u8]> = rest.splitn(4, |&byte| byte == b':').take(3).collect();
@@ -122,7 +139,7 @@ fn open_protobuf(envelope: ObjectEnvelope) -> Result<DecodedValue, UnreadableVal
     Ok(DecodedValue::Object { node: YamlNode::Map(fields), has_unknown_fields })
 }
 
-/// Encodes an edited `object` in the same format as `stored`, the value that it was decoded from.
+/// Encodes an edited `object` in the same format as `stored`, the plain value that it is from.
 ///
 /// # Errors
 /// Fails if the object does not match its schema or cannot be encoded.

@@ -9,7 +9,7 @@ use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
 use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{one_line, quote};
-use quoin_kubernetes::{DecodedValue, open};
+use quoin_kubernetes::{DecodedValue, open_compressed};
 
 pub(super) const FLAG: Flag =
     Flag::text("output", "decode values, including Kubernetes objects, as yaml or json")
@@ -53,7 +53,7 @@ impl DocumentFormat {
         let mut all_decoded = true;
         for pair in pairs {
             let key = one_line(&pair.key);
-            let content = match open(&pair.value) {
+            let content = match open_compressed(&pair.value) {
                 Ok(content) => content,
                 Err(refusal) => {
                     all_decoded = false;
