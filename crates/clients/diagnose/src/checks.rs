@@ -78,6 +78,7 @@ pub(crate) fn all(observed: &Observed) -> Vec<Finding> {
             finding.fix.retain(|step| !step.needs_quorum());
         }
     }
+    quorum::reassure(observed, &mut findings);
 
     for step in findings.iter_mut().flat_map(|finding| &mut finding.fix) {
         step.aim(&observed.target);

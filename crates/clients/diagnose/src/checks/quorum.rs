@@ -6,7 +6,7 @@ use super::histories::link_advice;
 use super::{recovery, witness};
 use crate::english::count;
 use crate::metrics::label;
-use crate::{Finding, FindingKind, Observed};
+use crate::{Finding, FindingKind, Observed, QuorumState};
 
 /// The number of leader changes per 15 minutes that triggers a finding, as in etcd's alerting rule.
 const LEADER_CHANGES: f64 = 4.0;
@@ -66,6 +66,27 @@ pub(super) fn voters(observed: &Observed) -> Vec<Finding> {
         ];
     }
     Vec::new()
+}
+
+/// Adds to each finding about a missing or impaired voter that writes still work, if they do.
+pub(super) fn reassure(observed: &Observed, findings: &mut [Finding]) {
+    use FindingKind::{Corrupt, FailingRequests, HistoryConflict, NoLeader, NoSpace};
+    use FindingKind::{MemberDown, MemberNotStarted, VoterImpaired};
+
+    // The followers of a leader that has just failed still name it.
+    let leader = observed.members.iter().find(|member| Some(member.id) == observed.leader());
+    let commits = matches!(observed.quorum(), QuorumState::Available { .. })
+        && leader.is_some_and(|leader| observed.impairment(leader).is_none());
+    let obstacles = [HistoryConflict, Corrupt, NoSpace, NoLeader, FailingRequests];
+    if !commits || findings.iter().any(|finding| obstacles.contains(&finding.kind)) {
+        return;
+    }
+
+    for finding in findings {
+        if [MemberDown, MemberNotStarted, VoterImpaired].contains(&finding.kind) {
+            finding.why.push("writes still work, because the cluster has a quorum".to_owned());
+        }
+    }
 }
 
 /// Returns whether too few voters are up to elect a leader without a witness.

@@ -145,3 +145,20 @@ fn member_that_refuses_for_its_disk_is_not_called_unreachable() {
     };
     check(refuses, &[FindingKind::VoterImpaired, FindingKind::NoRedundancy]);
 }
+
+#[test]
+fn missing_member_says_that_writes_work_only_if_they_do() {
+    let says_so = |fault: &dyn Fn(&mut Observed)| {
+        let mut observed = healthy();
+        down(&mut observed, 2, false, 0);
+        fault(&mut observed);
+        Diagnosis::new(observed).to_string().contains("writes still work")
+    };
+    assert!(says_so(&|_| {}));
+    assert!(says_so(&|it| it.members.extend([member(4), member(5)])), "five members");
+
+    assert!(!says_so(&|it| down(it, 1, false, 0)), "no quorum");
+    assert!(!says_so(&|it| no_space(it, 1)), "an alarm");
+    assert!(!says_so(&|it| (0..2).for_each(|at| status(it, at).leader = 3)), "a failed leader");
+    assert!(!says_so(&|it| it.members[0].read_failure = "no leader".to_owned()), "a failed read");
+}
