@@ -110,6 +110,33 @@ fn reports_near_and_exceeded_quota() {
 }
 
 #[test]
+fn reports_growth_unless_compactions_free_it() {
+    let settings = [("quota-backend-bytes", "100000000")];
+    let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "diagnose-growth", &settings);
+    let urls = cluster.endpoints();
+    let tool = Etcdctl::new(&programs::subject_etcdctl(), &urls);
+    let url = urls[0].clone();
+    let writer = Background::spawn_async(async move |running| {
+        let mut kv = rpc::kv(rpc::channel(&url, CALL_TIMEOUT));
+        while running.is_on() {
+            kv.put(put_request("key", "v".repeat(20_000))).await.expect("the quota has room");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
+    let report = check(&urls, &[], &["quota-near"]);
+    assert!(report.contains("which fills the quota in"), "{report}");
+
+    // This compaction frees more than the writer adds during the next diagnosis.
+    let client = cluster.members[0].client();
+    let large = |_| client.put("key", &vec![0; 1_000_000]).expect("the quota has room");
+    let revision = (0..8).map(large).max().expect("a put");
+    tool.ok(&["compaction", "--physical", &revision.to_string()]);
+    let (kinds, _, report) = diagnose(&urls, &[]);
+    assert!(!kinds.contains(&"quota-near".to_owned()), "{report}");
+    writer.stop();
+}
+
+#[test]
 fn reports_large_values_and_hot_keys() {
     let cluster = Cluster::start(&programs::subject_etcd(), 1, "diagnose-keys");
     let urls = cluster.endpoints();
@@ -264,7 +291,12 @@ fn reports_watcher_that_does_not_read() {
         }
         unread
     });
-    check(&urls, &[], &["watchers-behind"]);
+    let report = check(&urls, &[], &["stalled-client", "watchers-behind"]);
+
+    let list = cluster.ctl(0).json(&["clients", "-wjson", "--sort-by=unsent"]);
+    let first = &list["clients"][0];
+    assert_eq!(first["watches"], 1, "{list}");
+    assert!(report.contains(first["address"].as_str().unwrap()), "{report}");
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod autopilot;
 mod backups;
 mod clients;
 mod disk;
+mod growth;
 mod health;
 mod held_version;
 mod histories;

@@ -127,6 +127,12 @@ pub struct ObservedMember {
     pub before: ScrapedMetrics,
     /// The member's metrics at the end of the observation.
     pub metrics: ScrapedMetrics,
+    /// When `before` was read, in Unix seconds by the client's clock, or zero if unknown.
+    #[serde(skip)]
+    pub before_time: f64,
+    /// When `metrics` was read, likewise.
+    #[serde(skip)]
+    pub metrics_time: f64,
     /// Latencies, in milliseconds, of small requests that the member serves without contacting its
     /// peers.
     pub round_trips_ms: Vec<f64>,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
+mod growth;
 mod verdict;
 
 const NOW: f64 = 1_800_000_000.0;

@@ -60,7 +60,7 @@ pub(super) fn free_space(observed: &Observed) -> Vec<Finding> {
     // Without a budget, a compaction needs free space before it frees any.
     if has_budget {
         let compact = format!("compaction --physical {}", observed.revision());
-        finding = finding.ctl(compact, "discards old revisions, which frees their space");
+        finding = finding.ctl(compact, super::space::COMPACTION_NOTE);
     }
     vec![finding]
 }

@@ -2,14 +2,14 @@
 
 use quoin_gocompat::size;
 
-use super::disk;
 use super::members::{endpoints, replace_command};
+use super::{disk, growth};
 use crate::english::count;
 use crate::shell::shell_quote;
 use crate::{Alarm, Finding, FindingKind, Observed, ObservedMember, ObservedStatus, Severity};
 
 /// The percentage of the quota that triggers a finding. The server warns at the same level.
-const QUOTA_NEAR_PERCENT: u64 = 75;
+pub(super) const QUOTA_NEAR_PERCENT: u64 = 75;
 /// History is too long if it has at least `HISTORY_MIN` revisions and `HISTORY_PER_KEY` revisions
 /// per key. Kubernetes and automatic compaction keep far fewer.
 const HISTORY_MIN: u64 = 100_000;
@@ -20,6 +20,10 @@ const FREE_MIN_BYTES: u64 = 100_000_000;
 const LARGE_VALUES_MIN: u64 = 10;
 /// Leaked leases are not reported below this number of leases.
 const LEASES_MIN: u64 = 1_000;
+
+/// The note of every step that compacts, because the operator may need the history first.
+pub(super) const COMPACTION_NOTE: &str =
+    "frees the space of old revisions; after that, `undo` cannot restore them";
 
 /// Reports active CORRUPT alarms.
 pub(super) fn corrupt(observed: &Observed) -> Vec<Finding> {
@@ -54,7 +58,7 @@ fn corrupt_member(observed: &Observed, id: u64) -> Finding {
     finding.ctl("alarm disarm", "once all members have the same data")
 }
 
-/// Reports NOSPACE alarms by their cause, and a database that is close to its quota.
+/// Reports NOSPACE alarms by their cause, and a database that is close to its quota or about to be.
 pub(super) fn full(observed: &Observed) -> Vec<Finding> {
     let used = observed.responding().filter(|(_, status)| status.quota_bytes > 0);
     let used = used.map(|(member, status)| {
@@ -79,8 +83,10 @@ pub(super) fn full(observed: &Observed) -> Vec<Finding> {
             has_quota_alarm = true;
         }
     }
-    if has_quota_alarm || is_near {
-        findings.push(quota(observed, has_quota_alarm, usage));
+
+    let forecast = growth::forecast(observed).filter(|_| !has_quota_alarm);
+    if has_quota_alarm || is_near || forecast.is_some() {
+        findings.push(quota(observed, has_quota_alarm, usage, forecast));
     }
     findings
 }
@@ -130,7 +136,12 @@ fn memberless_alarm(id: u64, usage: Option<String>) -> Finding {
     Finding::new(FindingKind::NoSpace, what, why).ctl("alarm disarm", "allows writes again")
 }
 
-fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {
+fn quota(
+    observed: &Observed,
+    is_full: bool,
+    usage: Option<String>,
+    forecast: Option<String>,
+) -> Finding {
     let mut why = Vec::new();
     if is_full {
         why.push(
@@ -138,15 +149,20 @@ fn quota(observed: &Observed, is_full: bool, usage: Option<String>) -> Finding {
         );
     }
     why.extend(usage);
-    let (kind, what) = match is_full {
-        true => (FindingKind::NoSpace, "the database has reached its quota"),
-        false => (FindingKind::QuotaNear, "the database has nearly reached its quota"),
+    let is_growing = forecast.is_some();
+    why.extend(forecast);
+    let (kind, what) = match (is_full, is_growing) {
+        (true, _) => (FindingKind::NoSpace, "the database has reached its quota"),
+        (false, true) => (FindingKind::QuotaNear, "the quota will be full within the hour"),
+        (false, false) => (FindingKind::QuotaNear, "the database has nearly reached its quota"),
     };
 
+    let mut finding = Finding::new(kind, what, why);
+    if is_growing {
+        finding = finding.ctl("top", "shows which keys are written most");
+    }
     let compact = format!("compaction --physical {}", observed.revision());
-    let mut finding = Finding::new(kind, what, why)
-        .ctl("du", "shows which keys use the space")
-        .ctl(compact, "discards old revisions");
+    finding = finding.ctl("du", "shows which keys use the space").ctl(compact, COMPACTION_NOTE);
     // etcd keeps free space in its database file until it is defragmented.
     if observed.responding().any(|(member, _)| !member.is_quoin()) {
         finding = finding.ctl_at(
@@ -186,10 +202,10 @@ pub(super) fn history(observed: &Observed) -> Vec<Finding> {
     }
     let keys = count(keys, "key", "keys");
     let why = vec![format!("{kept} revisions since the last compaction, for {keys}")];
-    let note = "start the members with this flag to compact automatically";
+    let note = "on all members: compacts automatically, and keeps an hour for `undo`";
     vec![
         Finding::new(FindingKind::LongHistory, "the revision history needs compaction", why)
-            .ctl(format!("compaction {revision}"), "discards old revisions")
+            .ctl(format!("compaction {revision}"), COMPACTION_NOTE)
             .fix("etcd --auto-compaction-retention=1h ...", note),
     ]
 }

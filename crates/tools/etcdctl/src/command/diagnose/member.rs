@@ -42,9 +42,11 @@ pub(super) async fn sample(
 
     // If the second reading fails, the first is kept, and no counter is compared.
     let before = member.metrics.clone();
+    let before_time = member.metrics_time;
     drop(link.read(globals, member).await);
     if member.metrics != before {
         member.before = before;
+        member.before_time = before_time;
     }
 }
 

@@ -113,6 +113,7 @@ impl MemberLink {
         }
         if !metrics.is_empty() {
             member.metrics = metrics;
+            member.metrics_time = seconds(SystemTime::now());
             member.clock = member.clock.into_iter().chain(clock).reduce(ClockOffset::and);
         }
 
