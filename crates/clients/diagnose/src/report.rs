@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quoin_gocompat::size;
+use quoin_gocompat::{escape_controls, size};
 use serde::Serialize;
 
 use crate::english::{count, list};
@@ -149,7 +149,7 @@ impl fmt::Display for Diagnosis {
         for Gap { what, why } in &self.observed.gaps {
             writeln!(f, "not checked: {} ({})", escape_control(what), escape_control(why))?;
         }
-        self.notes.iter().try_for_each(|note| writeln!(f, "note: {note}"))
+        self.notes.iter().try_for_each(|note| writeln!(f, "note: {}", escape_control(note)))
     }
 }
 
@@ -160,10 +160,8 @@ fn line(step: &RemediationStep) -> String {
     }
 }
 
-/// Escapes control characters, so that names and errors from a server cannot inject terminal escape
-/// sequences.
+/// Escapes control characters, so that names and errors from a server can neither inject terminal
+/// escape sequences nor forge or reorder a line.
 fn escape_control(text: &str) -> String {
-    let show =
-        |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
-    text.chars().map(show).collect()
+    escape_controls(text.as_bytes()).replace('\n', r"\n").replace('\t', r"\t")
 }

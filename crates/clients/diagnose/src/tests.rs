@@ -705,7 +705,7 @@ fn client_that_floods_or_does_not_read_is_named_except_in_the_bundle() {
 
 #[test]
 fn control_characters_from_servers_are_escaped() {
-    let name = "\x1b[2Jm\n".to_owned();
+    let name = "\x1b[2Jm\n\u{202e}\u{2028}".to_owned();
     let diagnosis = check(
         |it| {
             it.members[2].name = name;
@@ -714,7 +714,7 @@ fn control_characters_from_servers_are_escaped() {
         &[FindingKind::FailingRequests],
     );
     let text = diagnosis.to_string();
-    assert!(text.contains("   why   \\u{1b}[2Jm\\n: a read failed"), "{text}");
+    assert!(text.contains(r"   why   \x1b[2Jm\n\u202e\u2028: a read failed"), "{text}");
 }
 
 /// Gives a cluster of `voters` members a witness, as all of them report it.

@@ -36,7 +36,7 @@ mod limit;
 mod list;
 mod lock;
 mod make_mirror;
-mod member;
+pub(crate) mod member;
 mod metric;
 mod move_leader;
 mod offline;

@@ -1,17 +1,17 @@
 //! `member add`, `remove`, `update`, `list` and `promote`: manage cluster membership.
 
-mod config_keys;
 pub(super) mod name;
 mod replace;
+pub(crate) mod variables;
 
 use quoin_api::etcdserverpb::{Member, MemberAddRequest, MemberUpdateRequest};
 use quoin_api::replica::is_replica_id;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Argument, Flag};
 use quoin_cli::{output, progress};
-use quoin_gocompat::{NumberError, Url, quote};
+use quoin_gocompat::{NumberError, Url};
 
-use self::config_keys::config_keys;
+use self::variables::{MemberSetting, config_keys, variables};
 use super::get::is_serializable;
 use super::user::single_argument;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
@@ -120,21 +120,15 @@ pub(super) async fn add(invocation: &CtlInvocation) -> Result<(), Exit> {
             target::command(&format!("member remove {new:x}"))
         )));
     }
-    let settings = match globals.printer.format {
-        CtlFormat::Simple => settings(&name, &urls, new, &response.members),
-        CtlFormat::Fields | CtlFormat::Json | CtlFormat::Protobuf | CtlFormat::Table => {
-            String::new()
-        }
-    };
-    output::with(|output| {
-        globals.printer.print(
-            output,
-            &MemberChangeResult { id: new, change: MemberChangeOutput::Added(response) },
-        )?;
-        Ok(output.write_all(settings.as_bytes())?)
-    })?;
+    let settings = settings(&name, &urls, new, &response.members);
+    let added = MemberChangeResult { id: new, change: MemberChangeOutput::Added(response) };
+    output::with(|output| globals.printer.print(output, &added))?;
+    if globals.printer.format != CtlFormat::Simple {
+        return Ok(());
+    }
 
-    if !settings.is_empty() && progress::is_interactive() {
+    output::print(&format!("\n{}", variables(&settings)))?;
+    if progress::is_interactive() {
         output::eprint(&format!("\n{}\n", config_keys(&settings)));
     }
     Ok(())
@@ -149,21 +143,22 @@ fn too_many(arguments: &[Argument]) -> String {
     format!("too many arguments{}", hints.collect::<String>())
 }
 
-/// Formats the environment variables that the new member must start with.
-fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> String {
+/// Returns the settings that the new member must start with.
+fn settings(name: &str, urls: &str, new: u64, members: &[Member]) -> Vec<MemberSetting> {
     let pairs = members.iter().flat_map(|member| {
         let name = if member.id == new { name } else { &member.name };
         member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
     });
-    let cluster = pairs.collect::<Vec<String>>().join(",");
-    let replica = if is_replica_id(new) { "ETCD_READ_REPLICA=\"true\"\n" } else { "" };
-    format!(
-        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
-         ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n{replica}",
-        quote(name),
-        quote(cluster),
-        quote(urls),
-    )
+    let mut settings = vec![
+        ("name", name.to_owned()),
+        ("initial-cluster", pairs.collect::<Vec<String>>().join(",")),
+        ("initial-advertise-peer-urls", urls.to_owned()),
+        ("initial-cluster-state", "existing".to_owned()),
+    ];
+    if is_replica_id(new) {
+        settings.push(("read-replica", "true".to_owned()));
+    }
+    settings
 }
 
 pub(super) async fn remove(invocation: &CtlInvocation) -> Result<(), Exit> {

@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use quoin_api::quoinpb::MemberStatesRequest;
 use quoin_cli::exit::Exit;
 use quoin_diagnose::{Observed, ObservedMember};
+use quoin_gocompat::one_line;
 
 use self::contact::{Contact, contact_all};
 pub(super) use self::failure::QueryFailure;
@@ -121,7 +122,8 @@ fn serves_beside(alone: &Contact, other: &Contact) -> bool {
 
 fn no_status(endpoints: &[ObservedMember]) -> Exit {
     let line = |it: &ObservedMember| {
-        format!("\n  {}: {}", it.endpoint, it.wait_reason().unwrap_or(&it.failure))
+        let reason = it.wait_reason().unwrap_or(&it.failure);
+        format!("\n  {}: {}", it.endpoint, one_line(reason.as_bytes()))
     };
     let lines: String = endpoints.iter().map(line).collect();
     Exit::bad_connection(format!("no endpoint returned a status{lines}"))

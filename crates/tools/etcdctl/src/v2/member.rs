@@ -3,11 +3,11 @@
 use quoin_cli::exit::Exit;
 use quoin_cli::output;
 use quoin_client::v2::Member;
-use quoin_gocompat::quote;
 
 use super::command_line::V2Invocation;
 use super::fail;
 use super::globals::V2Globals;
+use crate::command::member::variables::variables;
 
 /// The documentation link that `member remove` prints when given a name instead of an ID.
 const GUIDE: &str = "https://github.com/etcd-io/etcd/blob/master/Documentation/\
@@ -62,11 +62,12 @@ fn settings(name: &str, id: &str, members: &[Member]) -> String {
             member.peer_urls.iter().map(move |url| format!("{name}={url}"))
         })
         .collect();
-    format!(
-        "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        quote(name.as_bytes()),
-        quote(cluster.join(",").as_bytes()),
-    )
+    let settings = [
+        ("name", name.to_owned()),
+        ("initial-cluster", cluster.join(",")),
+        ("initial-cluster-state", "existing".to_owned()),
+    ];
+    format!("\n{}", variables(&settings))
 }
 
 pub(super) async fn remove(invocation: &V2Invocation) -> Result<(), Exit> {

@@ -15,13 +15,13 @@ use quoin_cli::flags::Flag;
 use quoin_cli::output;
 use quoin_client::{Client, Code, Error};
 use quoin_diagnose::{Observed, ObservedMember, QuorumState};
-use quoin_gocompat::{Base, parse_uint};
+use quoin_gocompat::{Base, one_line, parse_uint};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::advice::command_line;
 use self::plan::{FinalRole, ReplaceRequest, ReplaceStep, Roster, has_urls, next_step};
-use super::config_keys::config_keys;
 use super::name::title;
+use super::variables::{config_keys, variables};
 use super::{checked, settings};
 use crate::action::{CtlAction, CtlCommand, CtlInvocation};
 use crate::command::survey::{Survey, survey_listed};
@@ -106,7 +106,8 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     })??;
 
     let role = if request.role == FinalRole::Voter { "a voter" } else { "running" };
-    let name = if new.name.is_empty() { request.argument } else { title(&new) };
+    let name =
+        if new.name.is_empty() { one_line(request.argument.as_bytes()) } else { title(&new) };
     report(&match has_changed || FinalRole::of(&new) != request.role {
         true => format!("{name} is replaced and is {role}"),
         false => format!("Nothing changed: {name} ({:x}) is {role}; keep its data", new.id),
@@ -140,7 +141,7 @@ async fn change_members(
         }
         ReplaceStep::Add => add(client, request).await,
         ReplaceStep::Finish(new) => {
-            let urls = new.peer_ur_ls.join(",");
+            let urls = one_line(new.peer_ur_ls.join(",").as_bytes());
             report(&format!("Removed nothing: {:x} at {urls} is the replacement", new.id));
             Ok(new.clone())
         }
@@ -150,12 +151,12 @@ async fn change_members(
 /// Prints the settings with which to start the replacement `new`.
 async fn print_settings(client: &Client, name: &str, new: &Member) -> Result<(), Exit> {
     let members = list(client).await?;
-    report(&format!("Start {name} with an empty data directory and:"));
+    report(&format!("Start {} with an empty data directory and:", one_line(name.as_bytes())));
 
     let urls = new.peer_ur_ls.join(",");
-    let variables = settings(name, &urls, new.id, &members);
-    output::print(variables.trim_start())?;
-    report(&config_keys(&variables));
+    let settings = settings(name, &urls, new.id, &members);
+    output::print(&variables(&settings))?;
+    report(&config_keys(&settings));
     Ok(())
 }
 
