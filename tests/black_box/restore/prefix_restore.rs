@@ -59,7 +59,11 @@ struct Tally {
 impl Setup {
     fn start(label: &str) -> Self {
         let backup = Backup::new(label);
-        let settings = [("backup-to", backup.url.as_str()), ("backup-log-interval", "100000000")];
+        let settings = [
+            ("backup-to", backup.url.as_str()),
+            ("backup-log-interval", "100000000"),
+            ("bcrypt-cost", "4"),
+        ];
         let cluster = Cluster::start_with(&subject_etcd(), 1, label, &settings);
         backup.wait_for(1, 1);
         std::fs::create_dir(backup.dir.join("scratch")).expect("the parent exists");
@@ -297,6 +301,7 @@ fn bad_input_changes_nothing() {
     for (flags, expected) in [
         ("--at=2", "pass `--yes`"),
         ("--yes", "needs `--at`"),
+        ("--yes --at=2 --from=", "--from is empty"),
         ("--yes --at=2026-03-01T14:30:00", "has no time zone"),
         ("--yes --at=2001-03-01T14:30:00Z", "no backup holds"),
         ("--yes --at=2 --prefix=/later/", "the backup has no key with the prefix"),
@@ -310,6 +315,34 @@ fn bad_input_changes_nothing() {
     }
     assert_eq!(setup.restore(&setup.ctl, "--at=2 --dry-run --yes").stdout, "~ /app/a\n");
     assert_eq!((setup.keys(), setup.scratch_entries()), (before, 0));
+}
+
+#[test]
+fn members_tell_the_url_of_their_backup_only_to_root() {
+    let setup = Setup::start("restore-url");
+    setup.run("put /app/a old");
+    setup.run("put /app/a new");
+    setup.backup.wait_for(3, 1);
+    for line in [
+        "user add root:pw",
+        "user add app:pw",
+        "role add app",
+        "role grant-permission app readwrite --prefix /app/",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        setup.run(line);
+    }
+
+    let scratch = setup.backup.dir.join("scratch");
+    let line = format!("restore --prefix=/app/ --at=2 --yes --scratch-dir={}", scratch.display());
+    let denied = setup.ctl.line(&format!("--user=app:pw {line}"));
+    assert!(denied.code != 0 && denied.stderr.contains("only to root"), "{denied:?}");
+    assert!(!denied.stderr.contains(&setup.backup.url), "{denied:?}");
+
+    let restored = setup.ctl.line(&format!("--user=root:pw {line}"));
+    assert_eq!(restored.stdout, "~ /app/a\n1 key restored\n", "{restored:?}");
+    assert!(restored.stderr.contains(&setup.backup.url), "{restored:?}");
 }
 
 #[test]

@@ -128,7 +128,8 @@ fn times_select_revisions() {
     assert!(ctl.line("diff --at=0s").stderr.starts_with("--at is --rev=5,"));
     ctl.ok(&["compaction", "5"]);
     for (flags, expected) in [
-        (format!("--at={good}").as_str(), " restore --from"),
+        (format!("--at={good}").as_str(), " restore --prefix"),
+        ("--rev=2", " restore --prefix=a/ --at=2`\n"),
         ("--at=1h", "no times as far back"),
         ("--at=9999-01-01T00:00:00Z", "in the future"),
         ("--at=5", "`--rev` takes a revision"),

@@ -259,6 +259,9 @@ pub struct MemberState {
     /// The time up to which the member's backup is complete, or 0 if nothing has been shipped.
     #[prost(uint64, tag = "17")]
     pub backup_unix_ms: u64,
+    /// The value of `--backup-to`. Set only for the member that responds, and for the `root` role.
+    #[prost(string, tag = "18")]
+    pub backup_url: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientsRequest {

@@ -65,6 +65,8 @@ struct MemberStateFields {
     db_size_quota: i64,
     has_backup: bool,
     backup_unix_ms: u64,
+    #[serde(skip)]
+    backup_url: String,
 }
 
 impl From<MemberState> for MemberReport {

@@ -28,7 +28,7 @@ pub(crate) async fn states(
 pub(crate) async fn assess(
     services: &Arc<Services>,
     request: MemberStatesRequest,
-    _: Caller,
+    caller: Caller,
 ) -> Reply<AssessResponse> {
     let member = &services.member;
     let mut response = AssessResponse::default();
@@ -43,8 +43,14 @@ pub(crate) async fn assess(
         reports
     };
 
+    let view = member.view();
+    let is_root = services.require_root(&caller, &view).is_ok();
     let mut members = Vec::new();
-    for (listed, report) in reports {
+    for (listed, mut report) in reports {
+        // The URL has no credentials, because a member does not start with such a URL.
+        if is_root && listed.id == member.id {
+            report.state.backup_url.clone_from(&services.config.backup_to);
+        }
         response.evidence.extend(report.evidence.map(|it| it.into_proto(listed.id)));
         let is_read_replica = listed.is_replica();
         members.push(MemberState {
@@ -54,7 +60,6 @@ pub(crate) async fn assess(
         });
     }
 
-    let view = member.view();
     let header = Some(member.header(view.revision()));
     response.states = Some(MemberStatesResponse { header, members, alarms: member.alarms() });
     Ok(response)

@@ -4,6 +4,7 @@
 //! compared by value with the cluster's, since the backup's revisions may be another history's.
 //! The preview, the confirmation and the guarded writes are those of `undo`.
 
+mod location;
 mod spool;
 
 use std::cmp::Ordering;
@@ -29,7 +30,7 @@ use crate::printer::rows::Rows;
 use spool::{KeySpool, SpoolCursor};
 
 static FLAGS: &[Flag] = &[
-    Flag::text("from", "backup URL (file:///path or s3://bucket/prefix) or snapshot file"),
+    Flag::text("from", "backup URL or snapshot file (default: the members' --backup-to)"),
     Flag::text("prefix", "prefix of the keys to restore"),
     Flag::text("at", "state to restore: 10m (ago), 2026-03-01T14:30:00Z, a revision or latest"),
     RESTORED_REVISION,
@@ -57,13 +58,15 @@ overwriting it. Before its first write, it prints the flags that resume an inter
 Leases are handled as in `undo`. The leases in a snapshot file or in a backup of another cluster
 count as expired.
 
-The command runs etcdutl, which restores the backup into --scratch-dir.
+Without --from, the command asks the members for their backup's URL, which needs the root role. It
+runs etcdutl, which restores the backup into --scratch-dir on this machine.
 
+$ restore --prefix=/app/ --at=10m
 $ restore --from=s3://bucket/production --prefix=/app/ --at=2026-03-01T14:30:00Z
 ";
 
 pub(crate) const COMMAND: CtlCommand = CtlCommand {
-    arguments: "--from=<backup> --prefix=<prefix> --at=<time> [options]",
+    arguments: "--prefix=<prefix> --at=<time> [options]",
     short: "Restores the keys with a prefix from a backup",
     long: HELP,
     group: group::INSPECTION,
@@ -74,21 +77,23 @@ pub(crate) const COMMAND: CtlCommand = CtlCommand {
 
 pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let flags = &invocation.flags;
-    if !invocation.arguments.is_empty() || flags.text("from").is_empty() || !flags.is_set("prefix")
-    {
+    if !invocation.arguments.is_empty() || !flags.is_set("prefix") {
         return Err(Exit::bad_arguments(
-            "restore command needs `--from=BACKUP` and `--prefix=PREFIX`, and no other arguments; \
-             to restore a whole cluster, use `etcdutl restore` or `etcdutl snapshot restore`",
+            "restore command needs `--prefix=PREFIX`, and no other arguments; to restore a whole \
+             cluster, use `etcdutl restore` or `etcdutl snapshot restore`",
         ));
     }
     Rollback::check_flags(flags)?;
-    let options = etcdutl_options(flags)?;
+    let mut options = etcdutl_options(flags)?;
     let globals = Globals::read(invocation).await?;
     let rows = Rows::new("changes", globals.printer)?;
     let client = Throttled(globals.client().await?);
     let range = RestoredRange { key: super::key::prefix_flag(flags, "prefix")?, is_prefix: true };
     // Fail before a long download if the cluster is unreachable or denies access.
     current_header(&client, &range).await?;
+    if !flags.is_set("from") {
+        options.push(format!("--from={}", location::ask(&globals).await?));
+    }
 
     let (dir, prefix) = (PathBuf::from(flags.text("scratch-dir")), range.key.clone());
     // Wait on a blocking thread, so that the runtime can keep the connection alive.
@@ -131,6 +136,13 @@ fn is_foreign(
 ) -> Result<bool, Exit> {
     let saved = spool.header.cluster_id;
     if saved != cluster_id {
+        // A `file://` URL of the members can lead to another backup on this machine.
+        if !flags.is_set("from") {
+            return Err(Exit::failure(format!(
+                "nothing was changed: the backup is of cluster {saved:x}, but this is cluster \
+                 {cluster_id:x}; to use it, name it with --from"
+            )));
+        }
         if saved != 0 {
             output::eprint(&format!(
                 "Warning: the backup is of cluster {saved:x}, but this is cluster {cluster_id:x}. \
@@ -154,9 +166,15 @@ fn is_foreign(
 
 /// Converts the flags to those of `etcdutl backup keys`.
 fn etcdutl_options(flags: &FlagValues) -> Result<Vec<String>, Exit> {
+    // An unset shell variable must not select another backup.
+    if flags.is_set("from") && flags.text("from").is_empty() {
+        return Err(Exit::bad_arguments("--from is empty"));
+    }
+
     // There is no default for a continuous backup, whose latest state usually has the mistake.
     let has_point = flags.is_set("at") || flags.is_set("rev");
-    if !has_point && flags.text("from").contains("://") {
+    let is_continuous = !flags.is_set("from") || flags.text("from").contains("://");
+    if is_continuous && !has_point {
         return Err(Exit::bad_arguments(
             "restore command needs `--at`: a time, a revision or `latest`; `etcdutl backup list` \
              shows what the backup covers",

@@ -18,10 +18,12 @@ mod summary;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use quoin_api::error::Error as EtcdError;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::moment::PastState;
 use quoin_cli::output;
+use quoin_diagnose::shell_quote;
 use quoin_gocompat::quote;
 
 use super::diff::{Difference, Differences};
@@ -30,8 +32,10 @@ use super::history::MemberClocks;
 use super::scan::{ClusterStore, newest, read_all, read_error};
 use super::throttle::Throttled;
 use crate::action::{CtlAction, CtlCommand, CtlInvocation, group};
+use crate::errors::{RequestFailure, reasons};
 use crate::globals::Globals;
 use crate::printer::rows::Rows;
+use crate::target;
 
 pub(super) use leases::LeaseChooser;
 pub(super) use rollback::{RestoredRange, Rollback, flag};
@@ -102,8 +106,10 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         PastState::Latest | PastState::Revision(_) => String::new(),
     };
 
-    let seen = newest(client, first, revision).await.map_err(|it| read_error(it, revision))?;
-    check_selection(client, &range, [revision, seen]).await?;
+    let advise = |exit| advise_restore(exit, &range, revision);
+    let seen = newest(client, first, revision).await;
+    let seen = seen.map_err(|error| advise(read_error(error, revision)))?;
+    check_selection(client, &range, [revision, seen]).await.map_err(advise)?;
     let leases = &LeaseChooser::new(flags.bool("restore-expired"), false);
     let undo =
         Undo { store: client, leases, range, revision, seen, ops_max: Rollback::ops_max(flags) };
@@ -112,7 +118,24 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let range = &undo.range;
     let target = format!("revision {revision}");
     let rollback = Rollback { client, flags, range, seen, target, rerun, announces_resume: false };
-    rollback.run(rows, || undo.steps()).await
+    let result = rollback.run(rows, || undo.steps()).await;
+    result.map_err(|exit| advise_restore(exit, range, revision))
+}
+
+/// Replaces the advice of a read that has failed because `revision` is compacted. A newer revision
+/// is of no use here, because it may have the mistake.
+fn advise_restore(exit: Exit, range: &RestoredRange, revision: i64) -> Exit {
+    if !reasons(&exit).contains(&RequestFailure::Etcd(EtcdError::Compacted)) {
+        return exit;
+    }
+
+    let prefix = shell_quote(&range.key);
+    let command = target::command(&format!("restore --prefix={prefix} --at={revision}"));
+    let scope = if range.is_prefix { "" } else { ", which also covers longer keys" };
+    Exit::failure(format!(
+        "{}: revision {revision} is gone; get it from a backup with `{command}`{scope}",
+        EtcdError::Compacted.message()
+    ))
 }
 
 /// Reads the state to restore from `--at` or `--rev`, one of which is required.

@@ -103,9 +103,7 @@ impl MemberClocks {
                 return Err(Exit::failure(format!(
                     "the state at {time} (revision {revision}) is compacted; get it from a backup \
                      with `{}`",
-                    target::command_on_either(&format!(
-                        "restore --from=URL --prefix=PREFIX --at={time}"
-                    ))
+                    target::command_on_either(&format!("restore --prefix=PREFIX --at={time}"))
                 )));
             }
             Err(error) => return Err(rpc_error(error)),
