@@ -58,7 +58,12 @@ fn burst(urls: &[String], prefix: &str) -> usize {
 fn limits_are_set_listed_and_removed() {
     let (_cluster, _, ctl) = start(1);
     ctl.ok(&["limit", "set", "prefix", "/a/", "--bytes=1KiB", "--keys=5"]);
-    ctl.ok(&["limit", "set", "user", "bob", "--rate=7", "--bandwidth=2MB"]);
+    ctl.ok(&["user", "add", "bob", "--no-password"]);
+    let set = ctl.line("limit set user bob --rate=7 --bandwidth=2MB");
+    assert!(set.success().stderr.contains("while authentication is disabled"), "{set:?}");
+    ctl.ok(&["user", "delete", "bob"]);
+    let warnings = ctl.line("limit list").stderr;
+    assert!(warnings.contains("no user \"bob\"") && warnings.contains("disabled"), "{warnings}");
     let listed = "prefix /a/\tbytes=1024 keys=5\nuser bob\trate=7 bandwidth=2000000\n";
     assert_eq!(ctl.ok(&["limit", "list"]), listed);
     ctl.ok(&["limit", "remove", "user", "bob"]);
@@ -68,6 +73,8 @@ fn limits_are_set_listed_and_removed() {
         ("limit remove user bob", "user bob has no limit"),
         ("limit set user bob", "needs --bytes"),
         ("limit set user bob --rate=0", "--rate needs an amount of at least 1"),
+        ("limit set user bbo --rate=1", "there is no user \"bbo\""),
+        ("limit set prefix /a/* --rate=1", "`*` is not a wildcard"),
         ("limit set bob --rate=1", "needs `user <name>`"),
         (r#"put __quoin/limits/user/bob {"rat":1}"#, "invalid limit: unknown field `rat`"),
         (
@@ -78,6 +85,11 @@ fn limits_are_set_listed_and_removed() {
         let outcome = ctl.line(line);
         assert!(outcome.code != 0 && outcome.stderr.contains(complaint), "{line}: {outcome:?}");
     }
+
+    // An odd prefix is accepted once a key has it.
+    ctl.ok(&["put", "/a/ b", "v"]);
+    ctl.ok(&["limit", "set", "prefix", "/a/ ", "--keys=5"]);
+    ctl.ok(&["limit", "remove", "prefix", "/a/ "]);
 }
 
 #[test]

@@ -35,6 +35,7 @@ fn deleting_all_keys_warns_about_limits_and_how_to_restore_them() {
     let (mut cluster, _, ctl) = start(&[]);
     run(&ctl, "put a v");
     assert_eq!(run(&ctl, "del --from-key 0"), ("1\n".to_owned(), String::new()));
+    run(&ctl, "user add bob --no-password");
     run(&ctl, "limit set user bob --rate=5");
     assert!(run(&ctl, "del --from-key --dry-run 0").1.contains("includes 1 limit"));
     for (arguments, input) in [

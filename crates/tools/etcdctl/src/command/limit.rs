@@ -1,5 +1,7 @@
 //! `limit set`, `limit list` and `limit remove`: read and write the keys that store limit rules.
 
+mod checks;
+
 use std::num::NonZeroU64;
 
 use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
@@ -74,10 +76,13 @@ pub(super) async fn set(invocation: &CtlInvocation) -> Result<(), Exit> {
     }
 
     let globals = Globals::read(invocation).await?;
+    let client = globals.client().await?;
+    checks::check_new(&client.without_observer(), &subject).await?;
+
     let key = subject.key();
     let value = limit.to_json().into();
     let request = PutRequest { key, value, ..PutRequest::default() };
-    let response = globals.client().await?.put(request).await.map_err(rpc_error)?;
+    let response = client.put(request).await.map_err(rpc_error)?;
     output::with(|output| globals.printer.print(output, &response))
 }
 
@@ -104,7 +109,8 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
     let mut rows = Rows::new("limits", globals.printer)?;
     let (key, range_end) = (RULES_PREFIX.into(), RULES_END.into());
     let request = RangeRequest { key, range_end, ..RangeRequest::default() };
-    let response = globals.client().await?.range(request).await.map_err(rpc_error)?;
+    let client = globals.client().await?;
+    let response = client.range(request).await.map_err(rpc_error)?;
 
     let mut rules = Vec::new();
     let mut faults = Vec::new();
@@ -120,6 +126,7 @@ pub(super) async fn list(invocation: &CtlInvocation) -> Result<(), Exit> {
         rows.write(output, &rules)?;
         rows.end(output, JsonObjectBuilder::new())
     })?;
+    checks::warn_about(&client.without_observer(), &rules).await?;
     if faults.is_empty() { Ok(()) } else { Err(Exit::failure(faults.join("\n"))) }
 }
 
