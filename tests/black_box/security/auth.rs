@@ -583,3 +583,13 @@ fn upstream_etcdctl_manages_users() {
     assert_eq!(disabled, "Authentication Disabled\n");
     assert_eq!(tool.ok(&["get", "k"]), "k\nv\n");
 }
+
+#[test]
+fn user_without_a_password_is_not_told_that_it_has_one() {
+    let cluster = Cluster::start(&programs::subject_etcd(), 1, "no-password");
+    let ctl = cluster.ctl_all();
+    ctl.ok(&["user", "add", "carol", "--no-password"]);
+
+    let changed = ctl.run_with_input(&["user", "passwd", "carol", "--interactive=false"], "pw\n");
+    assert!(changed.code != 0 && changed.stderr.contains("cannot get one"), "{changed:?}");
+}

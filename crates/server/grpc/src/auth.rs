@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::*;
 use quoin_log as log;
-use quoin_store::{AuthReply, ClusterVersion, EntryReply};
+use quoin_store::{AuthReply, ClusterVersion, EntryReply, Password};
 use tonic::Status;
 
 use super::{Caller, Reply, Services};
@@ -154,9 +154,19 @@ pub(super) async fn change_password(
         }
     }
 
+    let name = request.name.clone();
     let auth_user_change_password = Some(request);
     let entry = InternalRaftRequest { auth_user_change_password, ..Default::default() };
     let (header, _) = propose_as(services, &caller, entry).await?;
+
+    // Apply leaves such a user without a password, as in etcd. A check before the proposal could
+    // see an outdated user.
+    if matches!(services.member.view().auth().password(&name), Some(Password::None)) {
+        return Err(Status::failed_precondition(
+            "etcdserver: the user was added without a password and cannot get one; delete the user \
+             and add it again",
+        ));
+    }
     Ok(AuthUserChangePasswordResponse { header })
 }
 
