@@ -289,6 +289,10 @@ fn restores_and_recovery_follow_the_configuration_file() {
     let list = "backup list --from file://@bucket --key-file @key";
     wait::until("the write is backed up", || site.utl(list).stdout.contains("to   revision 2 "));
     drop(members);
+    let verified = site.ok("backup verify --config-file @prod/m0/etcd.yaml --scratch-dir @");
+    assert!(verified.contains(" of member m0\n"), "{verified}");
+    let listed = site.ok("backup list --config-file @prod/m0/etcd.yaml -w json");
+    assert!(listed.contains(r#""member":"m0""#), "{listed}");
 
     for restore in ["restore", "snapshot restore @a.db"] {
         let line = format!("{restore} --config-file @prod/m0/etcd.yaml");

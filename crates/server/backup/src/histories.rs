@@ -1,4 +1,4 @@
-//! Groups timelines by history, for an operator who must choose one.
+//! Groups timelines by history and names their members, for an operator who must choose one.
 //!
 //! The groups are for display only. A restore checks the [ancestry](crate::ancestry) itself.
 
@@ -40,6 +40,13 @@ pub fn group_by_history(
 
     groups.sort_by_cached_key(|group| group.iter().map(|timeline| timeline.id).min());
     Ok(groups.into_iter().map(|group| group.into_iter().cloned().collect()).collect())
+}
+
+/// Returns the name of the member that wrote `timeline`, if its newest snapshot is readable and has
+/// that name.
+pub fn member_name(repository: &Repository, timeline: &Timeline) -> Option<String> {
+    let mut manifest = Manifest::read(repository, timeline.id, *timeline.snapshots.last()?).ok()?;
+    manifest.member_names.remove(&timeline.id.member).filter(|name| !name.is_empty())
 }
 
 /// Returns whether `timeline` is proved to share the history of `group`.

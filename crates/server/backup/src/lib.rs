@@ -51,7 +51,7 @@ mod verify;
 
 pub use clock::Timestamp;
 pub use error::Error;
-pub use histories::group_by_history;
+pub use histories::{group_by_history, member_name};
 pub use metrics::BackupMetrics;
 pub use names::{Point, TimelineId};
 pub use omissions::{Omission, omissions};

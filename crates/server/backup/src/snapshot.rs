@@ -3,6 +3,7 @@
 //! A snapshot is staged in a local file before the upload. The server therefore pins the old state
 //! only for the duration of a local write, however slow the object store is.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -59,6 +60,9 @@ pub(crate) struct Manifest {
     /// The text of a [`HistoryId`]. Empty for etcd and in older manifests.
     #[prost(string, tag = "7")]
     history: String,
+    /// The members' names by ID, for display. Empty in older manifests.
+    #[prost(btree_map = "uint64, string", tag = "8")]
+    pub(crate) member_names: BTreeMap<u64, String>,
 }
 
 impl SnapshotFile {
@@ -80,6 +84,7 @@ impl SnapshotFile {
             v2_store: view.v2().to_json().into(),
             log_checksum: None,
             history: view.history_id().to_string(),
+            member_names: member_names(view),
         };
         let path = scratch.write(EXPORTED, export.map(|chunk| chunk.map_err(Error::local)))?;
         Ok(Self { fs: Arc::clone(scratch.fs()), path, point, manifest })
@@ -109,6 +114,7 @@ impl SnapshotFile {
             database_bytes: file_bytes.map_err(|error| failed(&path, &error))?,
             term,
             digest: digest(&view)?,
+            member_names: member_names(&view),
             ..Manifest::default()
         };
         let point = Point { time, index, revision: view.revision() };
@@ -195,6 +201,10 @@ impl Manifest {
     fn parts(&self) -> u64 {
         self.database_bytes.div_ceil(PART_BYTES)
     }
+}
+
+fn member_names(view: &View) -> BTreeMap<u64, String> {
+    view.membership().members().map(|member| (member.id, member.name.clone())).collect()
 }
 
 /// Returns the SHA-256 hash of the revision and of all live keys with their values, revisions and

@@ -93,7 +93,10 @@ fn implied(path: &str, flags: &FlagValues) -> Result<Vec<(&'static str, String)>
     // The server may advertise its default host. Only a one-member cluster can rely on that.
     config.apply_derived_defaults(Ok(String::new()));
 
-    let mut settings = directories(path, &config, flags)?;
+    let mut settings = Vec::new();
+    if flags.defines("data-dir") {
+        settings.extend(directories(path, &config, flags)?);
+    }
     if flags.defines("initial-cluster") {
         if finds_members && !flags.is_set("initial-cluster") {
             return Err("the file does not list the members; pass --initial-cluster".to_owned());
@@ -101,6 +104,9 @@ fn implied(path: &str, flags: &FlagValues) -> Result<Vec<(&'static str, String)>
         settings.extend(membership(&config, flags)?);
     }
 
+    if flags.defines("from") && !flags.is_set("from") && config.backup_to.is_empty() {
+        return Err("the file has no backup-to; pass --from".to_owned());
+    }
     // The key belongs to the file's backup, and another backup may have none.
     if flags.defines("from") && !config.backup_to.is_empty() {
         let is_own = !flags.is_set("from") || flags.text("from") == config.backup_to;

@@ -6,18 +6,20 @@ use quoin_backup::{Point, Repository, Timeline, TimelineRange};
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
+use quoin_gocompat::one_line;
 use serde_json::{Value, json};
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
+use crate::config_file::{self, CONFIG_FILE};
 
 pub(super) const FROM: Flag =
-    Flag::text("from", "backup URL: file:///path or s3://bucket/prefix (required)");
+    Flag::text("from", "backup URL: file:///path or s3://bucket/prefix (or use --config-file)");
 pub(super) const KEY_FILE: Flag = Flag::text("key-file", "file with the backup's encryption keys");
 pub(super) const TIMELINE: Flag = Flag::text("timeline", "use only this timeline of the backup");
 
 pub(super) const LIST: UtlCommand = UtlCommand {
     short: "Shows which revisions and times a continuous backup can restore",
-    flags: &[FROM, KEY_FILE, TIMELINE],
+    flags: &[FROM, CONFIG_FILE, KEY_FILE, TIMELINE],
     ..UtlCommand::new("list", UtlAction::BackupList)
 };
 
@@ -25,6 +27,7 @@ pub(super) const VERIFY: UtlCommand = UtlCommand {
     short: "Test-restores an entire continuous backup and reports corrupt or missing objects",
     flags: &[
         FROM,
+        CONFIG_FILE,
         KEY_FILE,
         TIMELINE,
         Flag::text("scratch-dir", "directory for temporary files").with_default("/var/tmp"),
@@ -80,7 +83,9 @@ impl BackupListing {
                 lines.push(format!("GAP: no timeline covers the range from {from} to {to}"));
             }
 
-            lines.push(format!("timeline {}", timeline.id));
+            let name = quoin_backup::member_name(&self.repository, timeline);
+            let member = name.map(|name| format!(" of member {}", one_line(name.as_bytes())));
+            lines.push(format!("timeline {}{}", timeline.id, member.unwrap_or_default()));
             let Some(TimelineRange { from, to }) = timeline.span() else {
                 lines.push("  no snapshot: nothing can be restored from it".to_owned());
                 continue;
@@ -118,6 +123,7 @@ impl BackupListing {
             let gaps = self.uncovered_before(timeline).into_iter().chain(timeline.gaps());
             json!({
                 "timeline": timeline.id.to_string(),
+                "member": quoin_backup::member_name(&self.repository, timeline),
                 "span": timeline.span().map(span),
                 "snapshots": Value::from_iter(timeline.snapshots.iter().copied().map(point)),
                 "verified": timeline.verified.values().max().map(ToString::to_string),
@@ -129,7 +135,7 @@ impl BackupListing {
 }
 
 pub(super) fn list(invocation: &UtlInvocation) -> Result<(), Exit> {
-    let backup = BackupListing::open(invocation)?;
+    let backup = BackupListing::open(&config_file::complete(invocation)?)?;
     match invocation.flags.text("write-out").as_str() {
         "simple" => output::print(&format!("{}\n", backup.describe())),
         "json" => output::print(&format!("{}\n", backup.json())),
@@ -138,7 +144,7 @@ pub(super) fn list(invocation: &UtlInvocation) -> Result<(), Exit> {
 }
 
 pub(super) fn verify(invocation: &UtlInvocation) -> Result<(), Exit> {
-    let backup = BackupListing::open(invocation)?;
+    let backup = BackupListing::open(&config_file::complete(invocation)?)?;
     output::print(&format!("{}\n", backup.describe()))?;
     let name = format!("backup-verify-{}.tmp", std::process::id());
     let scratch = Path::new(&invocation.flags.text("scratch-dir")).join(name);
