@@ -1,4 +1,4 @@
-//! What the console shows before a change, and what the change does if that is out of date.
+//! Changes through the console, also when the page is out of date or a response is lost.
 
 use quoin_tests::cluster::Cluster;
 use quoin_tests::programs;
