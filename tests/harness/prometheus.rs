@@ -33,6 +33,14 @@ impl Prometheus {
              - {{job_name: etcd, static_configs: [{{targets: [{}]}}]}}\n",
             targets.join(", ")
         );
+        Self::with_config(dir, &text)
+    }
+
+    /// Starts Prometheus with its files in `dir`, and `text` as its configuration.
+    ///
+    /// # Panics
+    /// If `prometheus` is missing or fails to start.
+    pub fn with_config(dir: &Path, text: &str) -> Self {
         let file = dir.join("prometheus.yml");
         std::fs::write(&file, text).expect("a new file");
         let address = format!("127.0.0.1:{}", free_port());

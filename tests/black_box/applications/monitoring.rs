@@ -8,14 +8,18 @@ use std::process::Command;
 use quoin_tests::cluster::Cluster;
 use quoin_tests::ctl::Etcdctl;
 use quoin_tests::install::succeed;
-use quoin_tests::programs::{subject_etcd, subject_etcdctl};
+use quoin_tests::ports::free_port;
+use quoin_tests::programs::{subject_etcd, subject_etcdctl, subject_etcdutl};
 use quoin_tests::prometheus::Prometheus;
+use quoin_tests::server::{Launch, Server};
+use quoin_tests::temp_dir::TempDir;
 use serde_json::Value;
 
 const ALERTS: &str = include_str!("../../../contrib/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../contrib/monitoring/dashboard.json");
 /// The metrics that have a series only with backups, or for a withdrawn member.
 const OPTIONAL_METRICS: [&str; 2] = ["quoin_backup_", "quoin_member_withdrawn"];
+const PORT_ATTEMPTS: usize = 10;
 
 /// Returns the PromQL expression of each alert, by alert name.
 fn alerts() -> BTreeMap<&'static str, &'static str> {
@@ -73,4 +77,31 @@ fn members_export_the_metrics_of_alerts_and_panels() {
     cluster.kill(1);
     fires("QuoinMemberDown");
     fires("QuoinNoLeader");
+}
+
+#[test]
+fn job_of_the_guide_scrapes_a_generated_member() {
+    let dir = TempDir::new("scrape");
+    let path = |name: &str| dir.join(name).display().to_string();
+    let etcdutl = Etcdctl::bare(&subject_etcdutl());
+    // The member takes the port after its peer port for metrics.
+    let mut triples = (0..PORT_ATTEMPTS).map(|_| [free_port(), free_port(), free_port()]);
+    let ports = triples.find(|[_, peer, metrics]| peer + 1 == *metrics);
+    let [client_port, peer_port, metrics_port] = ports.expect("two adjacent ports are free");
+    let member = format!("--member=m1=127.0.0.1:{client_port}:{peer_port}");
+    etcdutl.ok(&["cluster", "init", &path("prod"), &member]);
+    let [ca, output] = [path("prod/ca"), path("certificate")];
+    etcdutl.ok(&["tls", "issue", "client", "prometheus", "--ca", &ca, "--output-dir", &output]);
+    let launch = Launch::new(&subject_etcd(), &dir.join("prod/m1"), "m1");
+    let _member = Server::spawn(&launch.args(&["--config-file", "etcd.yaml"]));
+
+    let guide = include_str!("../../../docs/guides/production.md");
+    let (_, rest) = guide.split_once("```yaml\n").expect("the guide has a job");
+    let (job, _) = rest.split_once("      - targets:").expect("the job has targets");
+    let config = format!(
+        "global: {{scrape_interval: 1s}}\n{}      - targets: ['127.0.0.1:{metrics_port}']\n",
+        job.replace("/etc/prometheus/etcd", &output),
+    );
+    let prometheus = Prometheus::with_config(dir.path(), &config);
+    assert_eq!(prometheus.wait_for("the member", "etcd_server_has_leader{job='etcd'} == 1"), [1.0]);
 }

@@ -267,6 +267,8 @@ fn files_for_systemd_fit_the_unit() {
     assert_eq!(Vec::from_iter(contents(&dir).into_keys()), paths);
 
     let plain = site.read("prod/m0/etcd.yaml");
+    site.fails("backup verify --config-file @prod/m0/etcd.yaml", "has no backup-to");
+    assert!(plain.contains("listen-metrics-urls: \"https://127.0.0.1:"), "{plain}");
     assert!(!plain.contains("compaction") && !plain.contains("v2") && !plain.contains(": /"));
 }
 

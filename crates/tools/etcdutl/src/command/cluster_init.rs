@@ -43,7 +43,8 @@ empty. The command starts no member and contacts no host.
   DIR/client   a context for etcdctl, a client certificate, and the root password
 
 A member is NAME=HOST, or NAME=HOST:CLIENT_PORT:PEER_PORT if its ports are not 2379 and 2380. HOST
-is a DNS name, an IPv4 address, or an IPv6 address in brackets.
+is a DNS name, an IPv4 address, or an IPv6 address in brackets. Metrics are served on the first
+port after the peer port that no member uses.
 
 The paths in etcd.yaml are relative, so start etcd in the member's directory. The members bootstrap
 the cluster once all of them run, and only once. Except on loopback, each needs the permission of

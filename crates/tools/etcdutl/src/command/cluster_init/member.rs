@@ -10,7 +10,7 @@ pub(super) const CLIENT_DIR: &str = "client";
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-const METRICS_PORT: u16 = 2381;
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 const SYNTAX: &str = "expected NAME=HOST or NAME=HOST:CLIENT_PORT:PEER_PORT, with an IPv6 address \
                       in brackets";
 
@@ -21,6 +21,8 @@ pub(super) struct PlannedMember {
     pub(super) host: Host,
     pub(super) client_port: u16,
     pub(super) peer_port: u16,
+    /// Zero until all members are known.
+    pub(super) metrics_port: u16,
     /// Further hosts for the certificates.
     alt_names: Vec<Host>,
 }
@@ -45,7 +47,8 @@ impl PlannedMember {
             return Err("a wildcard is valid only in --alt-name".to_owned());
         }
         let host = Host::parse(host)?;
-        Ok(Self { name: name.to_owned(), host, client_port, peer_port, alt_names: Vec::new() })
+        let name = name.to_owned();
+        Ok(Self { name, host, client_port, peer_port, metrics_port: 0, alt_names: Vec::new() })
     }
 
     /// Parses the text after the host, which is empty or `:CLIENT_PORT:PEER_PORT`.
@@ -71,10 +74,18 @@ impl PlannedMember {
         [&self.host].into_iter().chain(&self.alt_names).cloned().collect()
     }
 
-    /// Returns the usual port for metrics, or the next one that the member does not use.
-    pub(super) fn metrics_port(&self) -> u16 {
-        let is_free = |port: &u16| ![self.client_port, self.peer_port].contains(port);
-        (METRICS_PORT..METRICS_PORT + 3).find(is_free).expect("a member has two other ports")
+    /// Returns the first port after the peer port that none of `members` could use on this host.
+    ///
+    /// Different names can lead to one host, so only an equal peer port shows another address.
+    fn free_port(&self, members: &[Self]) -> Option<u16> {
+        let is_taken = |port: u16| {
+            members.iter().any(|it| {
+                [it.client_port, it.peer_port].contains(&port)
+                    || it.metrics_port == port && it.peer_port != self.peer_port
+            })
+        };
+        let mut ports = (self.peer_port..=u16::MAX).chain(UNPRIVILEGED_PORT_MIN..self.peer_port);
+        ports.find(|port| !is_taken(*port))
     }
 
     /// Returns the URL at which others reach `port`.
@@ -120,6 +131,12 @@ pub(super) fn parse_all(
     if members.is_empty() {
         return Err(format!("--member is empty: {SYNTAX}"));
     }
+
+    for position in 0..members.len() {
+        let port = members[position].free_port(&members);
+        members[position].metrics_port = port.ok_or("no port is left for metrics")?;
+    }
+
     for text in alt_names {
         let invalid = |reason: &str| format!("--alt-name {text}: {reason}");
         let (name, host) =
@@ -151,6 +168,19 @@ mod tests {
             let member = &parse(text).unwrap()[0];
             assert_eq!(member.url(member.client_port), format!("https://{url}"));
             assert_eq!(member.listen_url(member.peer_port), format!("https://{listen}"));
+        }
+    }
+
+    #[test]
+    fn metrics_ports_follow_the_peer_ports_and_never_collide() {
+        for (text, expected) in [
+            ("m=10.0.0.1,n=10.0.0.2", [2381, 2381]),
+            ("m=localhost:12379:12380,n=localhost:22379:22380", [12381, 22381]),
+            ("m=localhost:2379:2380,n=127.0.0.1:2381:2382", [2383, 2384]),
+            ("m=a:65534:65535,n=a:1:2", [1024, 3]),
+        ] {
+            let members = parse(text).unwrap();
+            assert_eq!([members[0].metrics_port, members[1].metrics_port], expected, "{text}");
         }
     }
 

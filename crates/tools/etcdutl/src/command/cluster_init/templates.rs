@@ -85,10 +85,12 @@ impl ClusterSettings {
         let mut text = String::new();
         if self.layout == Layout::Service {
             text += SERVICE_SETTINGS;
-            text += "# A member that refuses clients still serves its probes and metrics here.\n";
-            let url = member.listen_url(member.metrics_port());
-            text += &format!("listen-metrics-urls: \"{url}\"\n\n");
         }
+
+        text += "# A member that refuses clients still serves its probes and metrics here.\n";
+        let url = member.listen_url(member.metrics_port);
+        text += &format!("listen-metrics-urls: \"{url}\"\n\n");
+
         if self.has_autopilot {
             let urls: Vec<String> = members.iter().map(|it| it.url(it.peer_port)).collect();
             text += &format!("autopilot-size: {}\n", members.len());
