@@ -1,8 +1,9 @@
 //! Asks the members for the URL of their continuous backup.
 //!
-//! Each member tells only its own URL, and only to root.
+//! Each member reports only its own URL, and only to root.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use futures_util::future::join_all;
 use quoin_api::quoinpb::{MemberState, MemberStatesRequest};
@@ -31,6 +32,10 @@ fn choose(states: &[MemberState]) -> Result<String, String> {
     let urls = states.iter().map(|state| state.backup_url.as_str());
     let urls: BTreeSet<&str> = urls.filter(|url| !url.is_empty()).collect();
     match Vec::from_iter(urls).as_slice() {
+        [url] if url.strip_prefix("file://").is_some_and(|path| !Path::new(path).is_dir()) => {
+            let url = one_line(url.as_bytes());
+            Err(format!("the members back up to {url}, which is not readable on this machine"))
+        }
         [url] => Ok((*url).to_owned()),
         [] if states.iter().any(|state| state.has_backup) => {
             Err("the members tell their backup's URL only to root, and not in older releases"
@@ -59,6 +64,8 @@ mod tests {
         assert_eq!(choose(&[without.clone(), a.clone(), a.clone()]).unwrap(), "s3://a");
 
         assert!(choose(&[a, b]).unwrap_err().ends_with("different URLs: s3://a, s3://b"));
+        let elsewhere = with_backup("file:///dev/null/backup");
+        assert!(choose(&[elsewhere]).unwrap_err().contains("not readable on this machine"));
         assert!(choose(&[hidden]).unwrap_err().contains("only to root"));
         assert!(choose(&[without]).unwrap_err().starts_with("no member"));
     }
