@@ -200,7 +200,8 @@ impl<'a> Certificate<'a> {
         let mut parts = values(self.key);
         let (algorithm, key) = (parts.next()?.content, parts.next()?.content);
         if !algorithm.starts_with(RSA) {
-            let reason = "unsupported key type: use RSA, ECDSA with P-256, P-384 or P-521, Ed25519 or ML-DSA";
+            let reason = "unsupported key type: use RSA, ECDSA with P-256, P-384 or P-521, \
+                          Ed25519 or ML-DSA";
             let is_supported = OTHER_KEYS.iter().any(|it| algorithm.ends_with(it));
             return (!is_supported).then(|| reason.to_owned());
         }

@@ -59,7 +59,7 @@ fn outruns_compaction(
     }
 
     // A steady store regains what its last compaction freed. Twice that allows for varying load.
-    // A compaction near the quota was more likely a rescue, which says nothing about the next.
+    // A compaction near the quota was more likely a rescue, which does not predict the next.
     let near = (status.quota_bytes / 100 * QUOTA_NEAR_PERCENT) as f64;
     if let (Some(before), Some(after)) = (value(BEFORE_COMPACTION), value(AFTER_COMPACTION))
         && after > 0.0
