@@ -58,6 +58,10 @@ fn normalized(response: &Response) -> String {
                         fields.remove(own);
                     }
                 }
+                // etcd 3.7 no longer repeats the code of a stream's error.
+                if fields.get("grpc_code") == fields.get("code") {
+                    fields.remove("grpc_code");
+                }
                 // Here `TTL` is the remaining time, which varies.
                 if fields.contains_key("grantedTTL") {
                     fields.remove("TTL");

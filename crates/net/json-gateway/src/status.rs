@@ -37,6 +37,10 @@ pub fn status_json(code: i32, message: &str) -> String {
 }
 
 /// Returns the final JSON line of a failed stream.
+///
+/// It repeats the code as `grpc_code`, as etcd 3.4 and 3.5 name it. Without that field, Patroni 3.0
+/// does not retry a failed renewal, and demotes its primary.
 pub fn stream_error_json(code: i32, message: &str) -> String {
-    format!("{{\"error\":{}}}\n", status_json(code, message))
+    let message = json_string(message.as_bytes());
+    format!("{{\"error\":{{\"code\":{code},\"grpc_code\":{code},\"message\":{message}}}}}\n")
 }

@@ -347,7 +347,8 @@ fn malformed_responses_are_rejected() {
 fn errors_match_etcd_format() {
     assert_eq!(status_json(3, "a \"b\""), r#"{"code":3,"message":"a \"b\""}"#);
     assert_eq!(status_json(2, ""), r#"{"code":2}"#);
-    assert_eq!(stream_error_json(4, "x"), "{\"error\":{\"code\":4,\"message\":\"x\"}}\n");
+    let line = r#"{"error":{"code":4,"grpc_code":4,"message":"x"}}"#;
+    assert_eq!(stream_error_json(4, "x"), format!("{line}\n"));
     assert_eq!([0, 3, 5, 8, 14, 77].map(http_status), [200, 400, 404, 429, 503, 500]);
 }
 

@@ -131,12 +131,13 @@ async fn error_sets_the_http_status_until_output_is_sent() {
     let path = "/v3/lease/keepalive";
     let backend = MockBackend::new(vec![denied()]);
     let rejected = send(&backend, post(path, "")).await;
-    assert_eq!(rejected, (403, "{\"error\":{\"code\":7,\"message\":\"no\"}}\n".to_owned()));
+    let error = r#"{"error":{"code":7,"grpc_code":7,"message":"no"}}"#;
+    assert_eq!(rejected, (403, format!("{error}\n")));
 
     let renewed = LeaseKeepAliveResponse { id: 5, ..LeaseKeepAliveResponse::default() };
     let backend = MockBackend::new(vec![message(&renewed), message(&renewed), denied()]);
     let line = "{\"result\":{\"ID\":\"5\"}}\n";
-    let cut = format!("{line}{line}{{\"error\":{{\"code\":7,\"message\":\"no\"}}}}\n");
+    let cut = format!("{line}{line}{error}\n");
     assert_eq!(send(&backend, post(path, "")).await, (200, cut));
 
     // A truncated response must not look complete.
