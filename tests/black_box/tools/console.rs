@@ -168,6 +168,13 @@ fn member_console_shows_the_cluster() {
 }
 
 #[test]
+fn clients_are_found_from_keys_and_leases() {
+    let etcd = programs::subject_etcd();
+    let cluster = Cluster::start_with(&etcd, 3, "console-clients", &[ENABLED, PATIENT]);
+    pass(&mut member_flow("clients.js", &cluster));
+}
+
+#[test]
 fn keys_are_browsed_and_edited() {
     let settings = [ENABLED, WRITABLE, ("enable-v2", "true")];
     let cluster = Cluster::start_with(&programs::subject_etcd(), 1, "console-keys", &settings);

@@ -16,6 +16,7 @@ import * as monitor from "./monitor.js";
 import { renewSignIn, showSignIn } from "./signin.js";
 import { health, refresh, surveys } from "./survey.js";
 import * as access from "./views/access.js";
+import * as clients from "./views/clients.js";
 import * as keys from "./views/keys.js";
 import * as leases from "./views/leases.js";
 import * as limits from "./views/limits.js";
@@ -29,13 +30,14 @@ const PAGES = [
   ["v2", "v2 keys", { show: v2Keys }, "M2 3h4l2 2h6v8H2z"],
   ["watch", "Watch", watch, "M1 8q7-10 14 0Q8 18 1 8M8 6a2 2 0 1 0 .01 0"],
   ["leases", "Leases", leases, "M8 3a6 6 0 1 0 .01 0M8 6v3l2 1M6 1h4"],
+  ["clients", "Clients", clients, "M2 3h12v8H2zM8 11v3M5 14h6"],
   ["access", "Users and roles", access, "M8 2a3 3 0 1 0 .01 0M2 15c1-6 11-6 12 0"],
   ["limits", "Limits", limits, "M2 13a7 7 0 1 1 12 0zM8 10l3-4"],
   ["metrics", "Metrics", metrics, "M2 2v12h12M5 10l3-4 2 2 4-5"],
 ].map(([name, title, view, icon]) => ({ href: `#/${name}`, title, view, icon }));
 
 /** Pages that only the root role can use. */
-const ROOT_PAGES = ["#/limits"];
+const ROOT_PAGES = ["#/clients", "#/limits"];
 
 /** The parts of the frame that the sign-in screen hides. */
 const SESSION_PARTS = ["nav", "#health", "#problem", "#sign-out"];

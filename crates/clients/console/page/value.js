@@ -43,7 +43,8 @@ export function valueView(value) {
 
 /** Returns the formats in which a value can be shown, the most telling one first. */
 export function formatsOf(value) {
-  if (value.startsWith("k8s\0") || value.startsWith("k8s:enc:")) return ["Kubernetes", "Hex"];
+  const isKubernetes = ["k8s\0", "k8s:enc:", "\0k8s"].some((magic) => value.startsWith(magic));
+  if (isKubernetes) return ["Kubernetes", "Hex"];
   const text = toPlainText(value);
   if (text === null && toText(value) === null) return ["Hex"];
   if (text === null) {

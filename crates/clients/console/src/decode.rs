@@ -13,7 +13,9 @@ const YAML_BYTES_MAX: usize = 2 << 20;
 pub(crate) static DECODER: BoundedWorker = BoundedWorker::new(VALUE_BYTES_MAX, to_yaml);
 
 fn to_yaml(value: &[u8]) -> Result<String, String> {
-    let content = quoin_kubernetes::open(value).map_err(|error| error.to_string())?;
+    let plain = quoin_kubernetes::decompress(value, VALUE_BYTES_MAX);
+    let plain = plain.map_err(|error| error.to_string())?;
+    let content = quoin_kubernetes::open(&plain).map_err(|error| error.to_string())?;
     let DecodedValue::Object { node, has_unknown_fields } = content else {
         return Err("the value is not a Kubernetes object".to_owned());
     };
@@ -38,6 +40,12 @@ mod tests {
 
     async fn decode(value: &str) -> Result<Bytes, Code> {
         DECODER.run(Full::new(Bytes::from(value.to_owned()))).await.map_err(|status| status.code())
+    }
+
+    #[test]
+    fn compressed_object_is_shown() {
+        let frame = b"\0k8s\x01\xab\xbd\xc3\x59\x07\xab\x56\x4a\x54\xb2\x32\xac\x05\x00";
+        assert_eq!(to_yaml(frame), Ok("a: 1\n".to_owned()));
     }
 
     #[tokio::test]

@@ -75,6 +75,7 @@ static FILES: &[StaticFile] = embed! {
     "tree.js",
     "value.js",
     "views/access.js",
+    "views/clients.js",
     "views/keys.js",
     "views/leases.js",
     "views/limits.js",

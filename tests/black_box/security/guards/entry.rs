@@ -20,7 +20,8 @@ pub(crate) const EMPTY_STREAM: &str = "";
 /// The proxy serves `MemberList` itself, and does not implement the others.
 const NOT_PROXIED: [&str; 5] =
     ["Cluster/MemberList", "KV/RangeStream", "Health/", "Inspect/", "Witness/"];
-const CONSOLE_METHODS: [&str; 30] = [
+const CONSOLE_METHODS: [&str; 32] = [
+    "Auth/AuthStatus",
     "Auth/Authenticate",
     "Auth/RoleAdd",
     "Auth/RoleDelete",
@@ -38,6 +39,7 @@ const CONSOLE_METHODS: [&str; 30] = [
     "Cluster/MemberList",
     "Inspect/AuthenticateLocally",
     "Inspect/Browse",
+    "Inspect/Clients",
     "Inspect/MemberStates",
     "Redundancy/Assess",
     "Inspect/RevisionAt",

@@ -3,6 +3,7 @@
 // The tree, the inputs and the selection outlive the view. A later visit reloads only the top level
 // and the open folders whose totals have changed.
 
+import { address } from "../address.js";
 import * as api from "../api.js";
 import { fromText, fullLabel, label } from "../bytes.js";
 import {
@@ -21,6 +22,7 @@ import {
 import { createKey, deleteKey, editKey, isEditable, restoreKey } from "../edit.js";
 import * as format from "../format.js";
 import { historyView } from "../history.js";
+import { identity } from "../identity.js";
 import { deletedView } from "../keys/deleted.js";
 import { prefixView } from "../keys/prefix.js";
 import { search } from "../keys/search.js";
@@ -301,12 +303,14 @@ async function keyView(key, onChange) {
     if (isEditable(found)) tabs.before(changeButton("Edit", () => editKey(found, onChange)));
     tabs.after(changeButton("Delete", () => deleteKey(found, onChange)));
   });
+  const clients = !identity.isRestricted && address("clients", "key", key);
   const about = facts({
     Size: format.size(found.value.length),
     Version: found.version,
     Created: `revision ${found.create_revision}`,
     Modified: `revision ${found.mod_revision}`,
     Lease: found.lease ? leaseLink(format.id(found.lease)) : "none",
+    ...(clients && { Clients: h("a", { href: clients }, "Clients of this key") }),
   });
   return [h("div.heading", h("div.spread", title, h("div.actions", tabs)), about), body];
 }

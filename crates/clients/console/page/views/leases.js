@@ -7,6 +7,7 @@ import * as api from "../api.js";
 import { fromText } from "../bytes.js";
 import { button, changeButton, failure, fill, h, patch, row, table } from "../dom.js";
 import * as format from "../format.js";
+import { identity } from "../identity.js";
 import * as source from "../keys/source.js";
 import { KeyList, mayRevoke, revokeLease } from "../leases/keys.js";
 import { repeat } from "../monitor.js";
@@ -153,8 +154,9 @@ function leaseRow(ID, onChange) {
   const action = h("span");
   const revoke = changeButton("Revoke", () => revokeLease(ID, onChange));
   if (api.settings.writable) mayRevoke(ID).then((isAllowed) => fill(action, isAllowed && revoke));
+  const renewer = h("a", { href: `#/clients?lease=${format.id(ID)}` }, "Who renews it");
   const element = row(
-    h("span.mono", format.id(ID)),
+    [h("span.mono", format.id(ID)), !identity.isRestricted && h("div.hint", renewer)],
     h("div.countdown", bar, remaining),
     granted,
     keys.element,
