@@ -1,5 +1,6 @@
 //! `etcdctl`, `etcdutl` and the console.
 
+mod clients;
 mod cluster_init;
 mod console;
 mod contexts;

@@ -6,6 +6,8 @@
 //! server under test. Its arguments are the TLS port, the plaintext port and the path of the CA
 //! certificate.
 
+mod contenders;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -90,7 +92,7 @@ fn add_users(url: &str) {
 fn python_script(name: &str) -> Script {
     // etcd3's generated code is too old for protobuf's C implementation.
     let protobuf = match name {
-        "etcd3_client" => "python",
+        "etcd3_client" | "runaway" => "python",
         _ => "upb",
     };
     Script {
@@ -129,15 +131,17 @@ fn coredns() {
     check("CoreDNS", &script);
 }
 
-#[test]
-fn node_etcd3() {
+fn node_script(name: &str) -> Script {
     let env = Some(("NODE_PATH", text(&npm("clients/node", &file("node")))));
-    let args = vec![text(&file("node/client.js"))];
-    check("etcd3 for Node", &Script { program: "node".into(), args, env });
+    Script { program: "node".into(), args: vec![text(&file(name))], env }
 }
 
 #[test]
-fn java_jetcd() {
+fn node_etcd3() {
+    check("etcd3 for Node", &node_script("node/client.js"));
+}
+
+fn java_script(name: &str) -> Script {
     let versions = file("java/pom.xml");
     let root = once("clients/java", &[&versions], |root| {
         let mut maven = online("mvn");
@@ -145,8 +149,13 @@ fn java_jetcd() {
         maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies");
         succeed(maven.arg(format!("-DoutputDirectory={}", text(&root.join("lib")))));
     });
-    let args = ["-cp".to_owned(), text(&root.join("lib/*")), text(&file("java/JetcdClient.java"))];
-    check("jetcd", &Script { program: "java".into(), args: args.into(), env: None });
+    let args = ["-cp".to_owned(), text(&root.join("lib/*")), text(&file(name))];
+    Script { program: "java".into(), args: args.into(), env: None }
+}
+
+#[test]
+fn java_jetcd() {
+    check("jetcd", &java_script("java/JetcdClient.java"));
 }
 
 #[test]
