@@ -56,7 +56,7 @@ fn queue_is_listed_in_order_and_what_is_unknown_is_named() {
     let list = ctl.json(&["clients", "-wjson", "/lock"]);
     assert!(list["unknown"][0].as_str().unwrap().contains("m3 are unknown, because it runs etcd"));
     assert!(list["claims"][0]["renewer"]["library"].as_str().unwrap().starts_with("etcdctl "));
-    // A contender's key stands for its queue.
+    // A contender's key selects its whole queue.
     let lease = list["claims"][2]["lease"].as_i64().unwrap();
     await_roles(&ctl, &format!("/lock/{lease:x}"), &roles);
 

@@ -26,7 +26,7 @@ pub struct ClientShare {
     pub amount: f64,
 }
 
-/// The clients that stand out.
+/// The busiest clients, and the stalled ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ClientStats {
     /// The requests per second of all clients.

@@ -39,7 +39,7 @@ pub struct Observed {
     pub leases: Option<u64>,
     /// The writes seen during the observation.
     pub writes: Option<WriteStats>,
-    /// The clients that stand out, if a member lists them.
+    /// The busiest and the stalled clients, if a member lists them.
     pub clients: Option<ClientStats>,
     /// Size statistics of the values examined.
     pub values: Option<ValueStats>,

@@ -314,7 +314,7 @@ pub struct ClientInfo {
     /// The member's name.
     #[prost(string, tag = "1")]
     pub member: ::prost::alloc::string::String,
-    /// The client's host and port, only its host if it stands for several connections, or `unix`.
+    /// The client's host and port, only its host for several connections, or `unix`.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     /// The latest user that has logged in on the connection, or else the name in its certificate.
@@ -344,7 +344,7 @@ pub struct ClientActivity {
     /// The leases that it was the last on its member to grant or renew, within their TTL.
     #[prost(uint64, tag = "4")]
     pub leases: u64,
-    /// The period of the next three fields, which ends now.
+    /// The length of the most recent period, which the next three fields cover.
     #[prost(uint64, tag = "5")]
     pub period_ms: u64,
     #[prost(uint64, tag = "6")]
@@ -366,7 +366,7 @@ pub struct WrittenKey {
     /// The key, truncated to 256 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// The number of writes that this one stands for.
+    /// The number of writes that this one represents.
     #[prost(uint64, tag = "2")]
     pub writes: u64,
     #[prost(uint64, tag = "3")]

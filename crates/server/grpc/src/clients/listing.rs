@@ -213,7 +213,7 @@ impl ListedClient {
             load.written_bytes = self.sampled_bytes.round() as u64;
         }
         if client.is_closed {
-            // It also stands for the connections that are not in the sample.
+            // It also represents the connections that are not in the sample.
             load.requests = load.requests.max(load.writes);
             load.unsent_bytes = 0;
         }

@@ -40,7 +40,7 @@ struct SampledRequest {
     keys: Vec<SampledKey>,
 }
 
-/// A key that a request has written, standing for `writes` of its keys.
+/// A key that a request has written, which represents `writes` of its keys.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct SampledKey {
     pub(super) key: Bytes,
