@@ -79,7 +79,7 @@ fn every_method_uses_only_supported_field_types() {
             assert!(is_known, "{} has an unsupported type", field.full_name());
         }
     }
-    assert_eq!(GatewayMethod::all().count(), 58);
+    assert_eq!(GatewayMethod::all().count(), 59);
     for (_, method) in GatewayMethod::all() {
         check(&method.request, &mut BTreeSet::new());
         check(&method.response, &mut BTreeSet::new());
