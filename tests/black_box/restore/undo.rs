@@ -130,6 +130,7 @@ fn times_select_revisions() {
     for (flags, expected) in [
         (format!("--at={good}").as_str(), " restore --prefix"),
         ("--rev=2", " restore --prefix=a/ --at=2`\n"),
+        ("--rev=2 --unchanged-since=3", " restore --prefix=a/ --at=2 --unchanged-since=3`\n"),
         ("--at=1h", "no times as far back"),
         ("--at=9999-01-01T00:00:00Z", "in the future"),
         ("--at=5", "`--rev` takes a revision"),

@@ -106,7 +106,7 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
         PastState::Latest | PastState::Revision(_) => String::new(),
     };
 
-    let advise = |exit| advise_restore(exit, &range, revision);
+    let advise = |exit| advise_restore(exit, &range, revision, flags);
     let seen = newest(client, first, revision).await;
     let seen = seen.map_err(|error| advise(read_error(error, revision)))?;
     check_selection(client, &range, [revision, seen]).await.map_err(advise)?;
@@ -119,18 +119,23 @@ pub(super) async fn run(invocation: &CtlInvocation) -> Result<(), Exit> {
     let target = format!("revision {revision}");
     let rollback = Rollback { client, flags, range, seen, target, rerun, announces_resume: false };
     let result = rollback.run(rows, || undo.steps()).await;
-    result.map_err(|exit| advise_restore(exit, range, revision))
+    result.map_err(|exit| advise_restore(exit, range, revision, flags))
 }
 
 /// Replaces the advice of a read that has failed because `revision` is compacted. A newer revision
 /// is of no use here, because it may have the mistake.
-fn advise_restore(exit: Exit, range: &RestoredRange, revision: i64) -> Exit {
+fn advise_restore(exit: Exit, range: &RestoredRange, revision: i64, flags: &FlagValues) -> Exit {
     if !reasons(&exit).contains(&RequestFailure::Etcd(EtcdError::Compacted)) {
         return exit;
     }
 
     let prefix = shell_quote(&range.key);
-    let command = target::command(&format!("restore --prefix={prefix} --at={revision}"));
+    let mut words = format!("restore --prefix={prefix} --at={revision}");
+    // Without these flags, the command would revert writes that the operator means to keep.
+    for guard in ["unchanged-since", "keep-new"] {
+        words.extend(flags.typed(guard).map(|value| format!(" --{guard}={value}")));
+    }
+    let command = target::command(&words);
     let scope = if range.is_prefix { "" } else { ", which also covers longer keys" };
     Exit::failure(format!(
         "{}: revision {revision} is gone; get it from a backup with `{command}`{scope}",
