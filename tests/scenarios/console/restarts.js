@@ -30,6 +30,22 @@ async function watchSurvivesARestart(ui) {
   await expectEvents(ui, ["before", "after"]);
 }
 
+/** The watch learns of the restart before the polls do. */
+async function watchSurvivesALongOutage(ui) {
+  const polls = /\/(metrics|maintenance\/status|member\/list)$/;
+  await ui.page.route(polls, (route) => route.abort());
+  await ui.see("No connection", "#health");
+  await direct("stop 0");
+  await direct("start 0");
+  await authenticate();
+  await put("/team/a", "later");
+
+  await ui.see("Sign in", "h1");
+  await ui.page.unroute(polls);
+  await signInAgain(ui);
+  await expectEvents(ui, ["before", "after", "later"]);
+}
+
 async function commandsNameTheUser(ui) {
   const { find, see, go, click } = ui;
   await put("/doomed/key", "");
@@ -100,7 +116,7 @@ async function keysRecoverAfterAnOutage(ui) {
   await see("does not respond", ".detail");
 
   await page.unroute(/\/(v3|metrics)/);
-  await see("after", "pre");
+  await see("later", "pre");
   await see(/^1 key$/, "[role=status]");
 }
 
@@ -108,7 +124,8 @@ steps
   .enableAuth()
   .then(() =>
     run([
-      ...[watchSurvivesARestart, commandsNameTheUser, stoppedMemberPointsToTheOthers],
+      ...[watchSurvivesARestart, watchSurvivesALongOutage],
+      ...[commandsNameTheUser, stoppedMemberPointsToTheOthers],
       ...[outageAsksForThePasswordOnce, findingsSayThatWritesWork, keysRecoverAfterAnOutage],
     ]),
   );

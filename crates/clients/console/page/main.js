@@ -239,7 +239,8 @@ function showHealth() {
   patch(find("#health"), badge(...health()));
   patch(
     find("#problem"),
-    monitor.isDown() ? downNotice(error) : isFault && h("p.notice.bad", explain(error)),
+    // A sign-in clears the error before the next poll.
+    monitor.isDown() && error ? downNotice(error) : isFault && h("p.notice.bad", explain(error)),
     notices.map((text) => h("p.notice.bad", text, steps())),
   );
 }
