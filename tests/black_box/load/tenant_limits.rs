@@ -57,7 +57,8 @@ fn burst(urls: &[String], prefix: &str) -> usize {
 #[test]
 fn limits_are_set_listed_and_removed() {
     let (_cluster, _, ctl) = start(1);
-    ctl.ok(&["limit", "set", "prefix", "/a/", "--bytes=1KiB", "--keys=5"]);
+    let unused = ctl.line("limit set prefix /a/ --bytes=1KiB --keys=5");
+    assert!(unused.success().stderr.contains("no key starts with \"/a/\""), "{unused:?}");
     ctl.ok(&["user", "add", "bob", "--no-password"]);
     let set = ctl.line("limit set user bob --rate=7 --bandwidth=2MB");
     assert!(set.success().stderr.contains("while authentication is disabled"), "{set:?}");

@@ -126,7 +126,7 @@ fn reports_growth_unless_compactions_free_it() {
     let report = check(&urls, &[], &["quota-near"]);
     assert!(report.contains("which fills the quota in"), "{report}");
 
-    // This compaction frees more than the writer adds during the next diagnosis.
+    // A store that is compacted this often is far from its quota.
     let client = cluster.members[0].client();
     let large = |_| client.put("key", &vec![0; 1_000_000]).expect("the quota has room");
     let revision = (0..8).map(large).max().expect("a put");

@@ -31,7 +31,7 @@ async function leaseLinksToItsRenewer({ page, find, go, see }) {
   await go("Leases");
   await find("link", "Who renews it").last().click();
   await see("Lease 2");
-  assert.match(await rowsOf(page, "Holders").innerText(), /ago.*contender-2/s);
+  assert.match(await rowsOf(page, "Renewer").innerText(), /ago.*contender-2/s);
 }
 
 async function prefixSelectsItsWriters({ page, go, see, audit }) {

@@ -17,7 +17,7 @@ const SEVERITIES = {
 };
 
 const NO_BACKUPS = "No continuous backup was found, so schedule snapshots. The other checks pass.";
-const SCOPE = " also checks certificates, clocks, values, and the other members' disks.";
+const SCOPE = " also checks certificates, clocks, values, growth, clients and all disks.";
 
 /**
  * @param {Finding[] | undefined} findings

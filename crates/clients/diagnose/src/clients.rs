@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use quoin_api::quoinpb::{ClientActivity, ClientInfo};
+use quoin_api::quoinpb::{ClientActivity, ClientInfo, WrittenKey};
 use quoin_gocompat::one_line;
 use serde::Serialize;
 
@@ -16,6 +17,8 @@ use crate::english::count;
 /// A connection does not read if this many bytes stay queued for it. One that reads a large
 /// response has less.
 const STALLED_BYTES_MIN: u64 = 500_000;
+/// A member keeps the samples of at least this period.
+const SAMPLED_PERIOD: Duration = Duration::from_secs(5);
 
 /// A client and its part of some load.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -37,7 +40,7 @@ pub struct ClientStats {
     pub connections: f64,
     /// The client with the most connections.
     pub most_connected: ClientShare,
-    /// The clients that read nothing during the observation, with their unsent bytes.
+    /// The clients whose queue did not move during the observation, with their unsent bytes.
     pub stalled: Vec<ClientShare>,
 }
 
@@ -76,7 +79,7 @@ pub fn per_second(count: u64, activity: &ClientActivity) -> f64 {
 }
 
 /// Sums `amount` for each client, and returns those that have any, the largest first.
-pub fn rank_clients<'a>(
+fn rank_clients<'a>(
     connections: impl IntoIterator<Item = &'a ClientActivity>,
     amount: impl Fn(&ClientActivity) -> f64,
 ) -> Vec<ClientShare> {
@@ -92,6 +95,42 @@ pub fn rank_clients<'a>(
     let mut shares: Vec<ClientShare> = clients.values().map(|client| share_of(client)).collect();
     shares.sort_by(|a, b| b.amount.total_cmp(&a.amount));
     shares
+}
+
+/// Returns the clients behind `writes` changes that a watch has seen in `period`, the one with the
+/// largest share of the writes and bytes first. `written` has the samples of their keys.
+///
+/// Returns none if the samples explain less than half of the changes, because the main writer is
+/// then unknown.
+pub fn rank_writers<'a>(
+    written: impl IntoIterator<Item = (&'a ClientActivity, &'a WrittenKey)>,
+    writes: u64,
+    period: Duration,
+) -> Vec<ClientShare> {
+    let mut connections: BTreeMap<_, ClientActivity> = BTreeMap::new();
+    let is_recent = |(_, key): &(_, &WrittenKey)| Duration::from_millis(key.ago_ms) <= period;
+    for (connection, key) in written.into_iter().filter(is_recent) {
+        let part =
+            connections.entry(std::ptr::from_ref(connection)).or_insert_with(|| ClientActivity {
+                client: connection.client.clone(),
+                connections: connection.connections,
+                ..ClientActivity::default()
+            });
+        part.writes += key.writes;
+        part.written_bytes += key.bytes;
+    }
+
+    let all_writes: u64 = connections.values().map(|it| it.writes).sum();
+    let all_bytes: u64 = connections.values().map(|it| it.written_bytes).sum();
+    let covered = SAMPLED_PERIOD.div_duration_f64(period).min(1.0);
+    if (all_writes as f64) < writes as f64 * covered / 2.0 {
+        return Vec::new();
+    }
+
+    let share = |part: u64, all: u64| part as f64 / all.max(1) as f64;
+    rank_clients(connections.values(), |it| {
+        share(it.writes, all_writes) + share(it.written_bytes, all_bytes)
+    })
 }
 
 /// Returns the user of a connection, on one line.
@@ -169,6 +208,22 @@ mod tests {
         let stats = ClientStats::new(&list, &list);
         assert_eq!(stats.busiest.name, r#"[::1]:2 ("a\x1b", 2 connections)"#);
         assert_eq!((stats.busiest.amount, stats.requests), (7.0, 12.0));
+    }
+
+    #[test]
+    fn writer_is_named_by_its_bytes_too_and_only_if_most_writes_are_known() {
+        let clients = [connection("filler:1", "", 0, 0), connection("beat:1", "", 0, 0)];
+        let key = |writes, bytes| WrittenKey { writes, bytes, ..WrittenKey::default() };
+        let keys = [key(5, 5_000_000), key(20, 200)];
+        let names = |seen, seconds| {
+            let ranked =
+                rank_writers(clients.iter().zip(&keys), seen, Duration::from_secs(seconds));
+            ranked.into_iter().map(|share| share.name).collect::<Vec<_>>()
+        };
+
+        assert_eq!(names(25, 2), ["filler:1", "beat:1"]);
+        assert_eq!(names(100, 20), ["filler:1", "beat:1"]);
+        assert!(names(260, 2).is_empty(), "the others use an etcd member");
     }
 
     #[test]

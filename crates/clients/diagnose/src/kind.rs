@@ -88,7 +88,7 @@ kind_table! {
     QuotaNear => Warning Detail [];
     /// One client causes most of a high load.
     BusyClient => Advice Detail [];
-    /// A client does not read its responses.
+    /// A client reads its responses too slowly, or not at all.
     StalledClient => Warning Detail [];
     /// Watchers are lagging behind the current revision.
     WatchersBehind => Warning Detail [StalledClient];

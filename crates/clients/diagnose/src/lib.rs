@@ -35,7 +35,7 @@ mod target;
 mod tests;
 
 pub use checks::HeldVersion;
-pub use clients::{ClientShare, ClientStats, host_of, per_second, rank_clients, user_of};
+pub use clients::{ClientShare, ClientStats, host_of, per_second, rank_writers, user_of};
 pub use finding::{Finding, RemediationStep};
 pub use health::QuorumState;
 pub use hot::{HotPrefix, WriteStats};

@@ -154,10 +154,6 @@ pub struct StoreMetrics {
     pub collected: Counter,
     /// The time at which the last compaction finished, in Unix seconds.
     pub compacted_at_s: AtomicU64,
-    /// The largest database size between the last two compactions, or 0 before the first.
-    pub before_compaction_bytes: AtomicU64,
-    /// The database size when the last compaction finished, or 0 before the first.
-    pub after_compaction_bytes: AtomicU64,
     /// The duration of compactions, including their background work.
     pub compaction: Histogram,
     /// The duration of hashing the whole store.
@@ -344,8 +340,6 @@ impl Metrics {
                 txns: Counter::default(),
                 collected: Counter::default(),
                 compacted_at_s: AtomicU64::new(0),
-                before_compaction_bytes: AtomicU64::new(0),
-                after_compaction_bytes: AtomicU64::new(0),
                 compaction: Histogram::milliseconds(Duration::from_millis(100), 14),
                 hash: hashes(),
                 hash_revision: hashes(),

@@ -175,7 +175,6 @@ pub fn start(
         turns_until: Instant::now(),
         last_leader_tick: None,
         compacted_at: None,
-        peak_bytes: 0,
         unhashed: None,
         read_corruptions: BTreeSet::new(),
         is_embedded: quoin_critical_task::is_embedded(),
@@ -246,8 +245,6 @@ struct ConsensusThread {
     last_leader_tick: Option<Instant>,
     /// The time at which the compaction that is still in progress was applied.
     compacted_at: Option<Instant>,
-    /// The largest database size since the last compaction finished.
-    peak_bytes: u64,
     /// A compaction without a hash, whose end is logged once its garbage is collected.
     unhashed: Option<AppliedCompaction>,
     /// The read errors that have been reported.

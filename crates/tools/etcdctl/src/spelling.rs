@@ -42,7 +42,10 @@ fn key_as_argument(known: &[&'static Flag], words: &[Argument]) -> Option<Vec<Ar
         let has_name = |at: &usize| words[*at].split(|byte| *byte == b'=').next() == Some(name);
         options.iter().copied().filter(has_name).collect()
     };
-    let at = *named(b"--key").get(named(b"--cert").len()..)?.last()?;
+    let has_variable = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let lacks_key = has_variable("ETCDCTL_CERT") && !has_variable("ETCDCTL_KEY");
+    let certificates = named(b"--cert").len() + usize::from(lacks_key);
+    let at = *named(b"--key").get(certificates..)?.last()?;
 
     let mut words = words.to_vec();
     let key = match words.remove(at).strip_prefix(b"--key=") {

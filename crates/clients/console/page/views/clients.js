@@ -126,7 +126,8 @@ async function ofLease(hex) {
   const lease = String(BigInt.asIntN(64, hex.startsWith("-") ? -size : size));
   /** @type {List} */
   const list = await api.call("quoin/clients", { lease });
-  return [card(title, list.claims ? claims(list.claims) : empty("It does not exist.")), unknowns(list)];
+  const renewer = listed("Renewer", ["Renewed", ...IDENTITY], list.claims ?? [], renewal);
+  return [card(title, list.claims ? renewer : empty("It does not exist.")), unknowns(list)];
 }
 
 /** @param {Claim[]} all */
@@ -134,11 +135,16 @@ function claims(all) {
   const headings = ["Role", "Key", "Lease", "Renewed", ...IDENTITY];
   return listed("Holders", headings, all, (claim) => [
     claim.is_waiting ? badge("Waits") : badge("Holds", "accent"),
-    claim.key ? keyLink(atob(claim.key)) : "–",
+    keyLink(atob(claim.key)),
     claim.lease ? h("span.mono", format.id(claim.lease)) : "None",
-    claim.renewer ? `${format.duration(Number(claim.renewed_ago_ms ?? 0) / 1000)} ago` : "Unknown",
-    ...identity(claim.renewer ?? {}),
+    ...renewal(claim),
   ]);
+}
+
+/** @param {Claim} claim */
+function renewal({ renewer, renewed_ago_ms = "0" }) {
+  const ago = renewer ? `${format.duration(Number(renewed_ago_ms) / 1000)} ago` : "Unknown";
+  return [ago, ...identity(renewer ?? {})];
 }
 
 /**

@@ -17,7 +17,7 @@ pub(super) fn flooding(observed: &Observed) -> Vec<Finding> {
     let Some(clients) = &observed.clients else { return Vec::new() };
     let evidence = |ClientShare { name, amount }: &ClientShare, all: f64, unit: &str| {
         let floods = *amount >= FLOOD_MIN && *amount >= all * FLOOD_SHARE;
-        floods.then(|| format!("{name}: {amount:.0} of {all:.0} {unit}"))
+        floods.then(|| format!("{name}: {amount:.0} of {all:.0} listed {unit}"))
     };
 
     let requests = evidence(&clients.busiest, clients.requests, "requests per second");
@@ -41,8 +41,8 @@ pub(super) fn stalled(observed: &Observed) -> Vec<Finding> {
         return Vec::new();
     }
     vec![
-        Finding::new(FindingKind::StalledClient, "a client does not read its responses", why)
+        Finding::new(FindingKind::StalledClient, "a client reads its responses too slowly", why)
             .ctl("clients --sort-by=unsent", "lists these connections first")
-            .fix("", "restart the client, which is stopped or stuck"),
+            .fix("", "restart the client if it is stuck, or let it watch and read fewer keys"),
     ]
 }

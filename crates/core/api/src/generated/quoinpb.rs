@@ -371,6 +371,9 @@ pub struct WrittenKey {
     pub writes: u64,
     #[prost(uint64, tag = "3")]
     pub ago_ms: u64,
+    /// The size of the keys and values of these writes.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UnlistedMember {

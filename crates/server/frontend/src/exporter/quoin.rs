@@ -48,14 +48,6 @@ impl Exporter {
         for (percent, reached) in self.quota.warnings(self.quota.counted_bytes(&sample.view)) {
             family.sample(&[("percent", &percent.to_string())], f64::from(reached));
         }
-
-        let metrics = &self.member.metrics.store;
-        let before = metrics.before_compaction_bytes.load(Ordering::Relaxed) as f64;
-        let help = "The largest database size between the last two compactions, or 0.";
-        page.gauge("quoin_db_size_before_compaction_bytes", before, help);
-        let after = metrics.after_compaction_bytes.load(Ordering::Relaxed) as f64;
-        let help = "The database size after the last compaction, or 0.";
-        page.gauge("quoin_db_size_after_compaction_bytes", after, help);
     }
 
     fn write_cluster(&self, page: &mut MetricsPage) {

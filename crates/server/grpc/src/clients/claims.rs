@@ -85,14 +85,15 @@ fn claims_of(pairs: &[KeyValue]) -> Vec<KeyClaim> {
     claimed.into_iter().map(claim).collect()
 }
 
-/// Returns the directory of a key that is named after its lease. The library for Node.js writes
-/// the ID in decimal.
+/// Returns the directory of a key that is named after its lease. The elections of the library for
+/// Node.js have the ID in decimal, but so do the registrations of go-zero, which are no queue.
 fn queue_of(pair: &KeyValue) -> Option<&[u8]> {
     let start = pair.key.iter().rposition(|byte| *byte == b'/')? + 1;
     let (directory, name) = pair.key.split_at(start);
     let is_named = |id: String| name == id.as_bytes();
-    let is_contender =
-        pair.lease != 0 && (is_named(hexadecimal(pair.lease)) || is_named(pair.lease.to_string()));
+    let is_election = memchr::memmem::find(directory, b"election/").is_some();
+    let is_contender = pair.lease != 0
+        && (is_named(hexadecimal(pair.lease)) || is_election && is_named(pair.lease.to_string()));
     is_contender.then_some(directory)
 }
 
@@ -120,8 +121,8 @@ mod tests {
 
     #[test]
     fn contenders_are_listed_in_the_order_of_their_queue() {
-        let keys = [("a/ff", 255), ("b/2", 2), ("a/16", 16), ("a/-a", -10), ("b/1", 1)];
-        let expected = ["holds a/ff", "waits a/16", "waits a/-a", "holds b/2", "waits b/1"];
+        let keys = [("a/ff", 255), ("b/2", 2), ("a/10", 16), ("a/-a", -10), ("b/1", 1)];
+        let expected = ["holds a/ff", "waits a/10", "waits a/-a", "holds b/2", "waits b/1"];
         assert_eq!(roles(&keys), expected);
     }
 
@@ -129,6 +130,10 @@ mod tests {
     fn registrations_do_not_wait() {
         let keys = [("web/two", 2), ("web/one", 1), ("web/config", 0)];
         assert_eq!(roles(&keys), ["holds web/one", "holds web/two"]);
+        assert_eq!(roles(&[("rpc/20", 20), ("rpc/21", 21)]), ["holds rpc/20", "holds rpc/21"]);
+
+        let election = [("election/a/21", 21), ("election/a/20", 20)];
+        assert_eq!(roles(&election), ["holds election/a/21", "waits election/a/20"]);
     }
 
     #[test]

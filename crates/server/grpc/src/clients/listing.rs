@@ -151,10 +151,11 @@ impl ClientListing {
             let ago_ms = self.now_ms.saturating_sub(at_ms);
             let row = self.row(&record);
             row.sampled_writes += key.writes;
-            row.sampled_bytes += key.writes * key.bytes as f64;
+            let bytes = key.writes * key.bytes as f64;
+            row.sampled_bytes += bytes;
             if with_keys {
                 let writes = key.writes.round() as u64;
-                row.written.push(WrittenKey { key: key.key, writes, ago_ms });
+                row.written.push(WrittenKey { key: key.key, writes, ago_ms, bytes: bytes as u64 });
             }
         }
     }

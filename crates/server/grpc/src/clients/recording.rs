@@ -27,9 +27,9 @@ impl Services {
     ) {
         let now_ms = now_ms();
         client.count_write_at(proposal.data_bytes() as u64, now_ms);
-        self.clients.writes.lock().offer(client, now_ms, || {
-            let has_failed = reply.effect().succeeded == Some(false);
-            writes::keys_of(proposal.kv_request(), has_failed)
-        });
+        self.clients
+            .writes
+            .lock()
+            .offer(client, now_ms, || writes::keys_of(proposal.kv_request(), reply.effect()));
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fastrand::Rng;
 use quoin_api::etcdserverpb::request_op::Request;
+use quoin_store::Effect;
 
 use super::ClientRecord;
 use super::record::INTERVAL_MS;
@@ -97,10 +98,10 @@ impl RecentWrites {
 }
 
 /// Returns a sample of the keys that `request` has written. A deleted range counts as its start.
-pub(super) fn keys_of(request: Option<Request>, has_failed: bool) -> Vec<SampledKey> {
+pub(super) fn keys_of(request: Option<Request>, effect: Effect) -> Vec<SampledKey> {
     let mut pending = match request {
         Some(Request::RequestTxn(txn)) => {
-            let branch = if has_failed { txn.failure } else { txn.success };
+            let branch = if effect.succeeded == Some(false) { txn.failure } else { txn.success };
             branch.into_iter().filter_map(|operation| operation.request).collect()
         }
         other => Vec::from_iter(other),
@@ -110,13 +111,15 @@ pub(super) fn keys_of(request: Option<Request>, has_failed: bool) -> Vec<Sampled
     while let Some(request) = pending.pop() {
         match request {
             Request::RequestPut(put) => written.push((put.key, put.value.len())),
-            Request::RequestDeleteRange(delete) => written.push((delete.key, 0)),
+            Request::RequestDeleteRange(delete) if effect.deleted > 0 => {
+                written.push((delete.key, 0))
+            }
             // The reply does not say which branch of a nested transaction ran.
             Request::RequestTxn(txn) => {
                 let operations = txn.success.into_iter().chain(txn.failure);
                 pending.extend(operations.filter_map(|operation| operation.request));
             }
-            Request::RequestRange(_) => {}
+            Request::RequestDeleteRange(_) | Request::RequestRange(_) => {}
         }
     }
 
@@ -132,7 +135,7 @@ pub(super) fn keys_of(request: Option<Request>, has_failed: bool) -> Vec<Sampled
 
 #[cfg(test)]
 mod tests {
-    use quoin_api::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+    use quoin_api::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
     use super::*;
 
@@ -146,7 +149,7 @@ mod tests {
         let mut writes = RecentWrites::default();
         for number in 0..300_000 {
             let key = if number % 10 == 0 { "rare" } else { "common" };
-            writes.offer(&client, number / 10, || keys_of(Some(put(key)), false));
+            writes.offer(&client, number / 10, || keys_of(Some(put(key)), Effect::default()));
         }
 
         let sample = writes.since(0);
@@ -157,11 +160,21 @@ mod tests {
     }
 
     #[test]
+    fn delete_of_no_key_is_no_write() {
+        let count = |deleted| {
+            let delete = Request::RequestDeleteRange(DeleteRangeRequest::default());
+            keys_of(Some(delete), Effect { deleted, ..Effect::default() }).len()
+        };
+        assert_eq!([count(0), count(3)], [0, 1]);
+    }
+
+    #[test]
     fn only_the_branch_that_ran_has_written() {
         let branch = |key, count| vec![RequestOp { request: Some(put(key)) }; count];
         let txn = TxnRequest { compare: vec![], success: branch("a", 10), failure: branch("b", 1) };
-        let keys = |has_failed| {
-            let keys = keys_of(Some(Request::RequestTxn(txn.clone())), has_failed);
+        let keys = |has_failed: bool| {
+            let effect = Effect { succeeded: Some(!has_failed), ..Effect::default() };
+            let keys = keys_of(Some(Request::RequestTxn(txn.clone())), effect);
             keys.into_iter().map(|it| (it.key[0], it.writes)).collect::<Vec<_>>()
         };
         assert_eq!(keys(false), [(b'a', 3.0), (b'a', 3.0), (b'a', 3.0), (b'a', 1.0)]);

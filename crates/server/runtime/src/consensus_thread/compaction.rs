@@ -37,8 +37,6 @@ impl ConsensusThread {
 
     /// Records the end of a compaction once the view has no garbage left to collect.
     pub(super) fn note_compaction(&mut self, view: &View) {
-        let bytes = store_bytes(view) as u64;
-        self.peak_bytes = self.peak_bytes.max(bytes);
         if view.has_garbage() {
             return;
         }
@@ -48,9 +46,6 @@ impl ConsensusThread {
         let metrics = &self.deps.member.metrics.store;
         metrics.compaction.observe(started_at.elapsed());
         metrics.compacted_at_s.store(seconds_since_epoch(), Ordering::Relaxed);
-        metrics.before_compaction_bytes.store(self.peak_bytes, Ordering::Relaxed);
-        metrics.after_compaction_bytes.store(bytes, Ordering::Relaxed);
-        self.peak_bytes = bytes;
     }
 }
 

@@ -49,7 +49,7 @@ const HELP: &str = "\
 Shows the directories with the most writes, and their sizes.
 
 The command samples writes for --interval and groups them by directory, along with each directory's
-key count and estimated size. It names the client that wrote most often, which needs the root role,
+key count and estimated size. It names the client that wrote most, which needs the root role,
 and for Kubernetes objects also the manager. On a terminal, the list refreshes until you press q.
 
 $ top --once /registry

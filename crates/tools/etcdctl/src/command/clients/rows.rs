@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use quoin_api::quoinpb::{ClientActivity, ClientInfo, ClientsResponse, KeyClaim};
 use quoin_diagnose::{per_second, user_of};
-use quoin_gocompat::{json_string, one_line, size};
+use quoin_gocompat::{escape_controls, json_string, one_line, size};
 
 use crate::printer::json::{JsonObjectBuilder, array};
 
@@ -42,7 +42,7 @@ pub(super) fn connections(clients: &[ClientActivity]) -> String {
 /// Formats the holders and the waiters of a key, and then its watchers.
 pub(super) fn claims(list: &ClientsResponse) -> String {
     if list.claims.is_empty() && list.clients.is_empty() {
-        return "no client is known to hold, wait for or watch this key\n".to_owned();
+        return "no matching holder, waiter or watcher is listed\n".to_owned();
     }
 
     let claim = |it: &KeyClaim| {
@@ -109,12 +109,14 @@ pub(super) fn json(list: &ClientsResponse) -> String {
 }
 
 fn client_json(client: &ClientInfo) -> JsonObjectBuilder {
+    // JSON leaves some control characters as they are.
+    let escaped = |text: &str| json_string(escape_controls(text.as_bytes()).as_bytes());
     JsonObjectBuilder::new()
         .text("member", &client.member)
         .text("address", &client.address)
-        .with("user", &json_string(client.user.as_bytes()))
+        .with("user", &escaped(&client.user))
         .bool("has_other_users", client.has_other_users)
-        .with("library", &json_string(client.library.as_bytes()))
+        .with("library", &escaped(&client.library))
         .number("age_ms", client.age_ms)
         .bool("closed", client.is_closed)
 }

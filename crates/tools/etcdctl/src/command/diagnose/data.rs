@@ -9,7 +9,7 @@ use quoin_api::quoinpb::ClientsRequest;
 use quoin_api::quoinpb::clients_request::Scope;
 use quoin_cli::exit::Exit;
 use quoin_client::{Client, Code};
-use quoin_diagnose::{ClientStats, Gap, Observed, ValueStats, WriteStats, rank_clients};
+use quoin_diagnose::{ClientStats, Gap, HotPrefix, Observed, ValueStats, WriteStats, rank_writers};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::SAMPLE_WINDOW;
@@ -106,11 +106,12 @@ async fn clients(client: &Client) -> Result<ClientStats, quoin_client::Error> {
     Ok(ClientStats::new(&before.clients, &after.clients))
 }
 
-/// Returns the name of the client that has written most to `prefix`, if a member knows one.
-async fn main_writer(client: &Client, prefix: &[u8]) -> Option<String> {
-    let scope = Some(Scope::WrittenPrefix(Bytes::copy_from_slice(prefix)));
+/// Returns the name of the client that has written most to `hot` since `started`, if that is known.
+async fn main_writer(client: &Client, hot: &HotPrefix, started: Instant) -> Option<String> {
+    let scope = Some(Scope::WrittenPrefix(Bytes::copy_from_slice(&hot.prefix)));
     let list = client.clients(ClientsRequest { scope }).await.ok()?;
-    let writers = rank_clients(&list.clients, |writer| writer.writes as f64);
+    let written = list.clients.iter().flat_map(|it| it.written.iter().map(move |key| (it, key)));
+    let writers = rank_writers(written, hot.count, started.elapsed());
     writers.into_iter().next().map(|writer| writer.name)
 }
 
@@ -138,7 +139,7 @@ async fn writes(client: &Client) -> Result<WriteStats, Exit> {
         }
         let most = writers.into_iter().max_by_key(|(_, count)| *count);
         hot.writer = most.map(|(writer, _)| writer.clone()).unwrap_or_default();
-        hot.client = main_writer(client, &hot.prefix).await.unwrap_or_default();
+        hot.client = main_writer(client, hot, started).await.unwrap_or_default();
     }
     Ok(writes)
 }

@@ -57,15 +57,18 @@ async fn warn_without_authentication(client: &Client) -> Result<(), Exit> {
     Ok(())
 }
 
-/// Rejects a prefix that looks mistyped, unless a key has it.
+/// If no key has `prefix`, rejects one that looks mistyped, and warns about any other.
 async fn check_prefix(client: &Client, prefix: &[u8]) -> Result<(), Exit> {
-    let Some(flaw) = flaw(prefix) else { return Ok(()) };
     let (key, range_end) = prefix_range(prefix);
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     if answered(client.range(request).await)?.is_none_or(|response| response.count > 0) {
         return Ok(());
     }
 
+    let Some(flaw) = flaw(prefix) else {
+        output::eprint(&format!("Warning: no key starts with {} yet.\n", quote(prefix)));
+        return Ok(());
+    };
     Err(Exit::bad_arguments(format!(
         "no key starts with {}, and {flaw}; correct the prefix, or put such a key first",
         quote(prefix)

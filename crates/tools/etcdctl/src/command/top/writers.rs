@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quoin_api::quoinpb::ClientActivity;
 use quoin_api::quoinpb::clients_request::Scope;
 use quoin_client::Client;
-use quoin_diagnose::rank_clients;
+use quoin_diagnose::rank_writers;
 use tokio::time::Instant;
 
 use super::TopRow;
@@ -33,29 +32,18 @@ pub(super) async fn name(
             return vec![format!("the writers are unknown: {why}")];
         }
     };
-    let elapsed_ms = started.elapsed().as_millis();
+    let period = started.elapsed();
 
-    let mut directories: BTreeMap<Bytes, Vec<ClientActivity>> = BTreeMap::new();
+    let mut directories: BTreeMap<Bytes, Vec<_>> = BTreeMap::new();
     for connection in &list.clients {
-        let mut counts: BTreeMap<Bytes, u64> = BTreeMap::new();
-        for key in connection.written.iter().filter(|key| u128::from(key.ago_ms) <= elapsed_ms) {
-            *counts.entry(paths.entry(&key.key).path).or_default() += key.writes;
-        }
-        for (path, writes) in counts {
-            let ClientActivity { client, connections, .. } = connection;
-            let part = ClientActivity {
-                client: client.clone(),
-                connections: *connections,
-                writes,
-                ..ClientActivity::default()
-            };
-            directories.entry(path).or_default().push(part);
+        for key in &connection.written {
+            directories.entry(paths.entry(&key.key).path).or_default().push((connection, key));
         }
     }
 
     for row in rows.iter_mut().filter(|row| row.writes > 0) {
-        let writers = directories.get(&row.entry.path).into_iter().flatten();
-        let ranked = rank_clients(writers, |writer| writer.writes as f64);
+        let written = directories.remove(&row.entry.path).unwrap_or_default();
+        let ranked = rank_writers(written, row.writes, period);
         row.clients = ranked.into_iter().map(|share| share.name).collect();
     }
     clients::unknowns(&list)
