@@ -1,4 +1,4 @@
-# Runs the gate, which every change must pass. docs/testing.md describes its steps.
+# Runs the gate, which every change must pass. docs/internals/testing.md describes its steps.
 name: gate
 
 on:

@@ -133,7 +133,7 @@ fn own_ca_cluster_with_official_etcdctl() {
 /// An operator whose member has exited looks up its last log line in one table.
 #[test]
 fn every_fatal_line_has_a_remedy() {
-    let logs = include_str!("../../../docs/appendix/logs.md");
+    let logs = include_str!("../../../docs/reference/logs.md");
     let misplaced = logs.lines().find(|row| row.contains("` | fatal"));
     assert_eq!(misplaced, None, "list it under \"Fatal errors\", with its remedy");
 

@@ -10,7 +10,7 @@ use super::finding::Finding;
 use super::text::lines_without_tests;
 
 /// Path of the log reference, relative to the workspace root.
-pub(super) const PAGE: &str = "docs/appendix/logs.md";
+pub(super) const PAGE: &str = "docs/reference/logs.md";
 
 /// Heading of the first column in tables that list log messages.
 const COLUMN: &str = "message";
@@ -150,8 +150,8 @@ mod tests {
         check(all, &[]);
         check(&all.replace("| `one` | warn |\n", ""), &["a.rs:3"]);
         check(&all.replace("two, over two lines\n", ""), &["a.rs:4"]);
-        check(&all.replace("`three`", "`four`"), &["a.rs:12", "docs/appendix/logs.md:4"]);
-        check(&all.replace("```\n", "five\n```\n"), &["docs/appendix/logs.md:8"]);
+        check(&all.replace("`three`", "`four`"), &["a.rs:12", "docs/reference/logs.md:4"]);
+        check(&all.replace("```\n", "five\n```\n"), &["docs/reference/logs.md:8"]);
         // Tables with another first column do not list messages.
         check(&format!("{all}\n| field | meaning |\n|---|---|\n| `six` | |\n"), &[]);
     }

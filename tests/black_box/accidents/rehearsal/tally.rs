@@ -11,7 +11,7 @@ use super::schedule::Step;
 /// Starts each line of output that has a tally.
 const TALLY: &str = "tally ";
 
-/// `docs/testing.md` defines these.
+/// `docs/internals/testing.md` defines these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Count {
     FailedRequests,

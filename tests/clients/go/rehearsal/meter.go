@@ -1,4 +1,4 @@
-// Counts what an application sees. docs/testing.md defines each figure.
+// Counts what an application sees. docs/internals/testing.md defines each figure.
 
 package main
 

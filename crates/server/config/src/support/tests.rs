@@ -612,7 +612,7 @@ fn flag_reference_matches_the_settings_table() {
         let (default, help) = (code(&(row.show)(&defaults)), cell(row.help).replace('<', "\\<"));
         expected += &format!("| `--{}` | {default} | {key} | {help} |\n", row.flag);
     }
-    let path = root().join("docs/appendix/flags.md");
+    let path = root().join("docs/reference/flags.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, &expected).unwrap();
     }
