@@ -117,27 +117,6 @@ fn alarm_needs_no_free_inode_and_ends_after_a_restart() {
     }
 }
 
-/// Such a release stored the alarm, and marked it as that of its disk.
-#[test]
-fn disk_alarm_of_an_earlier_release_is_disarmed() {
-    let quota = [("quota-backend-bytes", MIB.to_string())];
-    let mut member = SmallMember::start(DISK_BYTES, &quota);
-    member.client.put("large", &vec![0; VALUE_BYTES]).expect_err("the quota is too small");
-    let file = |name| member.cluster.members[0].data_dir.join("member").join(name);
-    let [marker, spare] = ["nospace", "nospace.spare"].map(file);
-
-    std::fs::write(&spare, "").expect("a new file");
-    member.cluster.restart(0);
-    wait::until("the spare marker is removed", || !spare.exists());
-    let client = BlockingClient::new(&member.cluster.members[0].client_url);
-    assert_eq!(client.members_without_space().expect("the alarms").len(), 1, "that of the quota");
-
-    std::fs::write(&marker, "").expect("a new file");
-    member.cluster.restart(0);
-    wait::until("the marker is removed", || !marker.exists());
-    wait::until_ok("writes succeed", || client.put("key", b"value"));
-}
-
 /// The snapshot has the alarm of a member that the restored cluster lacks.
 #[test]
 fn restored_alarm_of_a_former_member_is_disarmed() {

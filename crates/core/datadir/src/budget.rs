@@ -23,7 +23,7 @@ use quoin_vfs::FileSystem;
 use quoin_wal::WalOptions;
 
 use crate::files::{directory_bytes, kept_versions};
-use crate::{DataDir, Marker, kept_directories};
+use crate::{DataDir, kept_directories};
 
 mod metered;
 mod probe;
@@ -186,14 +186,6 @@ impl Budget {
     #[must_use]
     pub fn fs(self: &Arc<Self>, writer: Writer) -> Arc<dyn FileSystem> {
         Arc::new(MeteredFs { budget: Arc::clone(self), writer })
-    }
-
-    /// Records that the NOSPACE alarm of an earlier release is disarmed. See [`Marker::NoSpace`].
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    pub fn forget_old_alarm(&self) -> io::Result<()> {
-        Marker::NoSpace.clear(self.fs.as_ref(), &self.dir)
     }
 
     /// Measures the volume of the store and of `member/snap`.

@@ -67,26 +67,6 @@ pub fn end_discard(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Chosen.clear(fs, dir)
 }
 
-/// Returns the forced history and the one that it has conceded to, if an earlier release has
-/// recorded those.
-///
-/// # Errors
-/// Fails if the file is corrupt or unreadable.
-pub fn concession(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<Option<[HistoryId; 2]>> {
-    let Some(text) = Marker::Conceded.read(fs, dir)? else { return Ok(None) };
-    let (own, rival) = text.trim_end().split_once(' ').unwrap_or_default();
-    let parse = |id: &str| id.parse().map_err(io::Error::other);
-    Ok(Some([parse(own)?, parse(rival)?]))
-}
-
-/// Removes the record of a [`concession`], if there is one.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub fn end_concession(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-    Marker::Conceded.clear(fs, dir)
-}
-
 /// Makes the next start of a stopped member rename its files to `*.kept-<n>` and join its peers.
 ///
 /// # Errors
@@ -159,24 +139,4 @@ pub fn begin_retirement(fs: &dyn FileSystem, dir: &DataDir, json: &str) -> io::R
 /// Fails on an I/O error.
 pub fn end_retirement(fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
     Marker::Tombstone.clear(fs, dir)
-}
-
-#[cfg(test)]
-mod tests {
-    use quoin_vfs::MemFs;
-
-    use super::*;
-    use crate::files::write_text;
-
-    #[test]
-    fn sample_of_a_concession_is_read() {
-        let fs = MemFs::new();
-        let dir = DataDir::new(std::path::Path::new("/data"));
-        create_durably(&fs, &dir.snap()).unwrap();
-        write_text(&fs, &Marker::Conceded.path(&dir), "f63daf7d\n1-9f3c 0-5a17\n").unwrap();
-
-        let own = HistoryId { origin: Some(1), name: Some(0x9f3c) };
-        let rival = HistoryId { origin: Some(0), name: Some(0x5a17) };
-        assert_eq!(concession(&fs, &dir).unwrap(), Some([own, rival]));
-    }
 }

@@ -19,7 +19,7 @@ pub enum Marker {
     Corrupt,
     /// The member is being rebuilt from its peers. The file holds a [`Rebuild`](crate::Rebuild).
     Rebuild,
-    /// A rebuild is complete. Only earlier releases write this.
+    /// A rebuild is complete, although [`Self::Rebuild`] remains. This is only read.
     RebuildDone,
     /// Like [`Self::RebuildDone`].
     RebuildKeep,
@@ -33,8 +33,6 @@ pub enum Marker {
     Newcomer,
     /// The cluster removed the member, and its files are being set aside.
     Removed,
-    /// An earlier release raised NOSPACE for its disk. The member disarms that alarm.
-    NoSpace,
     /// The operator has allowed this blank node to found a cluster under `--found-once`.
     Founding,
     /// The operator has discarded this node's history, so it joins a cluster and never founds one.
@@ -43,7 +41,7 @@ pub enum Marker {
     Chosen,
     /// The member was forced, and the file names the witness's record that it has yet to retire.
     Tombstone,
-    /// The member was forced while its cluster worked. Only earlier releases write this.
+    /// The member was forced while its cluster worked, so it does not start. This is only read.
     Conceded,
     /// The cluster's data has come from etcd, so the v2 API is off by default.
     FromEtcd,
@@ -51,7 +49,7 @@ pub enum Marker {
 
 impl Marker {
     /// All markers.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 16] = [
         Self::LogBegun,
         Self::Corrupt,
         Self::Rebuild,
@@ -62,7 +60,6 @@ impl Marker {
         Self::InitialAuth,
         Self::Newcomer,
         Self::Removed,
-        Self::NoSpace,
         Self::Founding,
         Self::Discarded,
         Self::Chosen,
@@ -85,7 +82,6 @@ impl Marker {
             Self::InitialAuth => "initial-auth-pending",
             Self::Newcomer => "newcomer",
             Self::Removed => "removed",
-            Self::NoSpace => "nospace",
             Self::Founding => "founding",
             Self::Discarded => "discarded",
             Self::Chosen => "chosen",
@@ -144,10 +140,6 @@ impl Marker {
     /// # Errors
     /// Fails on an I/O error.
     pub(crate) fn clear(self, fs: &dyn FileSystem, dir: &DataDir) -> io::Result<()> {
-        // Earlier releases kept this file under another name while the marker was not set.
-        if self == Self::NoSpace {
-            remove_file(fs, &self.path(dir).with_extension("spare"))?;
-        }
         remove_file(fs, &self.path(dir))
     }
 }

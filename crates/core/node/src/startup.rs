@@ -10,7 +10,6 @@
 //! | forced | `quoin_datadir::repeated_force` |
 //! | short log | `quoin_datadir::short_log` |
 //! | corrupt | is rebuilt once the others can spare it |
-//! | conceded | is rebuilt if its former cluster works, and otherwise refuses |
 //!
 //! Invariant: a member is rebuilt only if the other voters are a healthy quorum. It does not vote
 //! meanwhile, so a cluster that needed it could never elect a leader again.
@@ -18,9 +17,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quoin_api::history::HistoryId;
 use quoin_datadir::Rebuild;
-use quoin_datadir::repeated_force::{BOOT_WAIT, ForceEffect, ForceSurvey, RepeatedForce};
+use quoin_datadir::repeated_force::{ForceEffect, ForceSurvey, RepeatedForce};
 use quoin_datadir::short_log::{ShortLog, VoterSurvey};
 use quoin_health::{VoterReport, assess};
 use quoin_wal::WalMetadata;
@@ -42,9 +40,6 @@ const NO_QUORUM: &str = "the other members have no quorum without this member";
 
 const NEVER_JOINED: &str =
     "this member has never joined the working cluster, which may have other data";
-const CANNOT_REJOIN: &str = "this member was forced while its cluster worked, and cannot rejoin \
-                             it; start that cluster, replace this member, or delete the file \
-                             member/conceded to serve this member's data instead";
 
 /// The reason why a start depends on the other members.
 #[derive(Clone, Debug)]
@@ -57,14 +52,6 @@ pub enum StartCase {
     ShortLog(ShortLog),
     /// Its files are corrupt.
     Corrupt(Rebuild),
-    /// An earlier release has recorded that it was forced next to its working cluster, and has
-    /// never served.
-    Conceded {
-        /// The member as it would be without its files.
-        node: BlankNode,
-        /// The history of that cluster.
-        rival: HistoryId,
-    },
 }
 
 /// The next step of a start.
@@ -98,7 +85,7 @@ impl StartCase {
     #[must_use]
     pub fn contacts(&self) -> Vec<Vec<String>> {
         match self {
-            Self::Blank(node) | Self::Conceded { node, .. } => node.peers.clone(),
+            Self::Blank(node) => node.peers.clone(),
             Self::Forced(force) => force.other_voters.values().cloned().collect(),
             Self::ShortLog(log) => log.other_voters.values().cloned().collect(),
             Self::Corrupt(rebuild) => rebuild.contacts.iter().map(|it| vec![it.clone()]).collect(),
@@ -109,7 +96,7 @@ impl StartCase {
     #[must_use]
     pub fn metadata(&self) -> Option<WalMetadata> {
         match self {
-            Self::Blank(_) | Self::Conceded { .. } => None,
+            Self::Blank(_) => None,
             Self::Forced(force) => Some(force.metadata),
             Self::ShortLog(log) => Some(log.metadata),
             Self::Corrupt(rebuild) => Some(rebuild.metadata),
@@ -124,7 +111,6 @@ impl StartCase {
             Self::Forced(_) => "it has --force-new-cluster",
             Self::ShortLog(_) => "its log has lost entries",
             Self::Corrupt(_) => "its files are corrupt",
-            Self::Conceded { .. } => "it was forced while its cluster worked",
         }
     }
 
@@ -136,7 +122,7 @@ impl StartCase {
         let mut questions: Vec<Question> =
             self.contacts().into_iter().map(Question::Node).collect();
         match self {
-            Self::Blank(node) | Self::Conceded { node, .. } => {
+            Self::Blank(node) => {
                 let callers = survey.rejected.callers().map(|url| vec![url.clone()]);
                 let listed = node.listed_voters(survey).map(|voter| voter.peer_urls.clone());
                 let listed = BTreeSet::from_iter(listed).into_iter().take(LISTED_MAX);
@@ -159,10 +145,10 @@ impl StartCase {
             survey.clusters().flat_map(|cluster| cluster.fitness_questions(own)).collect();
         match self {
             Self::Forced(_) => questions.clear(),
-            Self::Blank(node) | Self::Conceded { node, .. } if !questions.is_empty() => {
+            Self::Blank(node) if !questions.is_empty() => {
                 questions.insert(Question::OwnAddress(node.peer_urls.clone()));
             }
-            Self::Blank(_) | Self::Conceded { .. } | Self::ShortLog(_) | Self::Corrupt(_) => {}
+            Self::Blank(_) | Self::ShortLog(_) | Self::Corrupt(_) => {}
         }
         questions
     }
@@ -180,7 +166,6 @@ impl StartCase {
             Self::Forced(force) => forced_step(force, survey, waited),
             Self::ShortLog(log) => short_log_step(log, quorum_since, survey, waited),
             Self::Corrupt(rebuild) => repair_step(rebuild.metadata, survey, waited),
-            Self::Conceded { node, rival } => conceded_step(node, *rival, survey, waited),
         };
 
         if let StartStep::Rebuild(own) = step {
@@ -242,23 +227,6 @@ fn short_log_step(
         StartStep::Rebuild(_) => repair,
         StartStep::Wait(_) | StartStep::Open(_) | StartStep::Refuse(_) => {
             StartStep::Open(Opening::Unchanged)
-        }
-    }
-}
-
-/// Serving would replace the former cluster with old data, so only the operator may choose that.
-fn conceded_step(
-    node: &BlankNode,
-    rival: HistoryId,
-    survey: &PeerSurvey,
-    waited: Duration,
-) -> StartStep {
-    let is_rival = survey.clusters().all(|cluster| !cluster.history.conflicts_with(rival));
-    match node.step(survey) {
-        StartStep::Rebuild(own) if is_rival => StartStep::Rebuild(own),
-        _ if waited < BOOT_WAIT => StartStep::Wait("it can rejoin only if that cluster works"),
-        StartStep::Wait(_) | StartStep::Open(_) | StartStep::Rebuild(_) | StartStep::Refuse(_) => {
-            StartStep::Refuse(CANNOT_REJOIN.to_owned())
         }
     }
 }

@@ -126,9 +126,6 @@ impl WaitingMember {
             StartCase::Forced(_) => {
                 log::warn!("waiting for the other voters before forcing a new cluster again");
             }
-            StartCase::Conceded { .. } => {
-                log::warn!("this member was forced while its cluster worked, and looks for it");
-            }
             StartCase::ShortLog(_) | StartCase::Corrupt(_) => {
                 let id = self.case.metadata().unwrap_or_default().node.0;
                 log::warn!(

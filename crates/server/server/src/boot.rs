@@ -17,7 +17,6 @@ pub(crate) mod blank;
 pub(crate) mod bootstrap;
 mod client_port;
 mod client_sockets;
-mod conceded;
 mod context;
 pub(crate) mod data_dir;
 mod db_follower;
@@ -116,6 +115,7 @@ pub fn run_with(
     let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
     let runtime = quoin_critical_task::runtime()?;
 
+    data_dir::check_not_conceded(fs.as_ref(), &dir)?;
     autopilot::set_aside(&config, fs.as_ref(), &dir)?;
     let has_run = data_dir::holds_member_in(fs.as_ref(), &dir)?;
     if !config.discovery_srv.is_empty() {
@@ -131,8 +131,7 @@ pub fn run_with(
         listeners: &listeners,
         runtime: &runtime,
     };
-    let is_set_aside = conceded::resolve(&context)?;
-    let (mut recovered, db) = recover_member(&context, has_run && !is_set_aside)?;
+    let (mut recovered, db) = recover_member(&context, has_run)?;
     if backup.is_some() {
         // WAL segments buffer entries while the backup repository is unavailable. With only one
         // retained segment, any rotation could leave a gap in the backup.

@@ -57,6 +57,7 @@ fn log_failure(error: &BootError, data_dir: String) {
         BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
         // etcd logs this message for every failed start, and alerts match on it.
         BootError::Bootstrap(_)
+        | BootError::Conceded
         | BootError::Discovery(_)
         | BootError::Listen { .. }
         | BootError::Recover(_)

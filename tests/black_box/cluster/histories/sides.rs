@@ -287,21 +287,36 @@ fn status_fails_for_a_reverted_member_that_serves_beside_its_cluster() {
     }
 }
 
-/// An earlier release has left the marker on a member that was forced next to its cluster.
+/// Stored data can have this marker, on a member that was forced next to its working cluster.
 #[test]
-fn member_that_has_conceded_rejoins_after_an_upgrade() {
+fn member_with_the_file_conceded_starts_only_as_the_operator_chooses() {
     let (mut cluster, _) = start(3, "conceded");
     cluster.stop(2);
     utl().ok(&["recover", "--yes", &data_dir_flag(&cluster.members[2])]);
-    let marker = cluster.members[2].data_dir.join("member/conceded");
+    let data_dir = cluster.members[2].data_dir.clone();
+    let marker = data_dir.join("member/conceded");
     fs::write(&marker, "34c6a9fd\n1-9f3c 0-x\n").unwrap();
     cluster.ctl(0).until_ok(&["put", "original", "1"]);
 
-    cluster.members[2].set(FORCE, "true");
+    cluster.spawn(2);
+    cluster.server(2).expect_failure(&["move the data directory", "delete member/conceded"]);
+    let check = Etcdctl::bare(&subject_etcd())
+        .run(&["--check-config", &data_dir_flag(&cluster.members[2])]);
+    assert!(check.code == 1 && check.stdout.contains("member/conceded"), "{check:?}");
+
+    let aside = data_dir.with_extension("aside");
+    fs::rename(&data_dir, &aside).unwrap();
+    cluster.members[2].set("initial-cluster-state", "existing");
     cluster.restart(2);
     assert_eq!(keys(&cluster.members[2]), "old original");
-    assert!(has_kept_files(&cluster.members[2]) && !marker.exists());
     assert!(!cluster.log(0).contains(SUPERSEDED));
+
+    (0..3).for_each(|position| cluster.stop(position));
+    fs::remove_dir_all(&data_dir).unwrap();
+    fs::rename(&aside, &data_dir).unwrap();
+    fs::remove_file(&marker).unwrap();
+    cluster.restart(2);
+    assert_eq!(keys(&cluster.members[2]), "old");
 }
 
 /// Stops all members, and starts the first without its data.

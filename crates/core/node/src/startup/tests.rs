@@ -1,3 +1,4 @@
+use quoin_api::history::HistoryId;
 use quoin_raft::{EntryId, Index, NodeId, Term};
 use quoin_store::Member;
 
@@ -112,26 +113,4 @@ fn forced_member_counts_only_the_voters_of_its_own_cluster() {
     assert_eq!([Forcing, member_of(7, &[1, 2, 3])].map(is_ignored), [true; 2]);
     let others = [Unavailable, Starting, member_of(8, &[1, 2, 3]), member_of(7, &[1, 9])];
     assert_eq!(others.map(is_ignored), [false; 4]);
-}
-
-#[test]
-fn conceded_member_is_rebuilt_from_its_former_cluster_or_refuses() {
-    let rule = quoin_datadir::plan::BlankRule::Forbidden;
-    let node =
-        BlankNode { rule, needs_quorum: true, peer_urls: urls(1), planned: None, peers: vec![] };
-    let case = StartCase::Conceded { node, rival: "0-a".parse().unwrap() };
-    let step = |answer: PeerAnswer, healthy: &[u64], waited| {
-        case.step(&survey(&[answer], healthy), &mut None, waited)
-    };
-
-    let former = member_of(7, &[1, 2, 3]);
-    assert_eq!(step(former.clone(), &[2, 3], SECOND), StartStep::Rebuild(OWN));
-    assert!(matches!(step(Unavailable, &[], SECOND), StartStep::Wait(_)));
-
-    let other =
-        ExistingCluster { history: "0-b".parse().unwrap(), ..former.cluster().unwrap().clone() };
-    for answer in [Unavailable, member_of(7, &[2, 3]), never_seen(), PeerAnswer::Member(other)] {
-        assert_eq!(step(answer, &[2, 3], BOOT_WAIT), refusal(CANNOT_REJOIN));
-    }
-    assert_eq!(step(former, &[2], BOOT_WAIT), refusal(CANNOT_REJOIN));
 }

@@ -80,7 +80,7 @@ impl WaitingMember {
                 }
                 PeerAnswer::Starting
             }
-            StartCase::Corrupt(_) | StartCase::Conceded { .. } => PeerAnswer::Starting,
+            StartCase::Corrupt(_) => PeerAnswer::Starting,
         }
     }
 

@@ -108,16 +108,13 @@ fn start_rebuild(
 
 /// Restarts a member that has stopped because it must discard its history.
 pub(super) fn discard(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
-    check_discardable(dir)?;
+    if let Some(obstacle) = rebuild_blocker(dir) {
+        return Err(BootError::Bootstrap(format!(
+            "cannot discard this member's history, because {obstacle}; empty its directories"
+        )));
+    }
+
     discard_history(fs, dir)?;
     let Halted = restart_member("join the history that the operator has kept");
     Ok(())
-}
-
-/// Fails if the member's files cannot be set aside.
-pub(super) fn check_discardable(dir: &DataDir) -> Result<(), BootError> {
-    let Some(obstacle) = rebuild_blocker(dir) else { return Ok(()) };
-    Err(BootError::Bootstrap(format!(
-        "cannot discard this member's history, because {obstacle}; empty its directories"
-    )))
 }

@@ -10,11 +10,13 @@ use std::path::{Path, PathBuf};
 
 use quoin_config::Config;
 use quoin_datadir::inventory::Overview;
-use quoin_datadir::{DataDir, RecoverError};
+use quoin_datadir::{DataDir, Marker, RecoverError};
 use quoin_gocompat::system_error;
 use quoin_log as log;
 use quoin_vfs::{FileSystem, OsFs};
 use rustix::fs::{Access, access};
+
+use super::error::BootError;
 
 /// The mode of data directories: accessible only to their owner.
 const PRIVATE_DIR: u32 = 0o700;
@@ -50,6 +52,11 @@ pub(crate) fn holds_member_and_store(config: &Config) -> Result<bool, RecoverErr
     let dir = of(config);
     let has_store = dir.store().exists() || dir.snap().join("db").exists();
     Ok(holds_member(config)? && (config.wal_dir.is_empty() || has_store))
+}
+
+/// Fails if the member has [`Marker::Conceded`]. Its old data would stop its former cluster.
+pub(super) fn check_not_conceded(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
+    if Overview::read(fs, dir)?.has(Marker::Conceded) { Err(BootError::Conceded) } else { Ok(()) }
 }
 
 /// Checks the top-level entries of the data directory. A missing directory counts as empty.

@@ -12,6 +12,13 @@ pub enum BootError {
     /// Bootstrapping failed, for example because the initial cluster does not match this member.
     #[error("{0}")]
     Bootstrap(String),
+    /// The data directory has the file `member/conceded`.
+    #[error(
+        "this member was forced while its cluster worked; to rejoin that cluster, remove \
+         --force-new-cluster and move the data directory aside; to serve this member's data \
+         instead, which stops that cluster, delete member/conceded"
+    )]
+    Conceded,
     /// The discovery service rejected this member.
     #[error("failed to join discovery cluster ({0})")]
     Discovery(String),

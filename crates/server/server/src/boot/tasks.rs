@@ -37,7 +37,6 @@ impl RunningMember {
             spawn(compactor::run(Arc::clone(member), retention)),
             spawn(Arc::clone(watchers).close_on_withdrawal(Arc::clone(member))),
             spawn(disk_space::poll(Arc::clone(member), Arc::clone(budget))),
-            spawn(disk_space::retire_stored_alarm(Arc::clone(member), Arc::clone(budget))),
             spawn(quota::monitor(Arc::clone(member), Arc::clone(quota), config.auto_disarm)),
             spawn(defragment::run(Arc::clone(member), self.db.rewriter(), ship_log)),
         ]);

@@ -10,7 +10,7 @@ use quoin_api::history::HistoryId;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::Flag;
 use quoin_cli::output;
-use quoin_datadir::choice::{concession, end_discard, permit_founding, request_discard};
+use quoin_datadir::choice::{end_discard, permit_founding, request_discard};
 use quoin_datadir::inventory::Overview;
 use quoin_datadir::{DataDir, Marker};
 
@@ -33,8 +33,6 @@ Resolves a conflict between histories in favor of the member that runs in --data
 
 Every running node with a history in --discard renames its files to member/*.kept-N, and restarts
 without data to join the kept history. No file is deleted.
-
---discard is required, except on a member of an earlier release that has the file member/conceded.
 ";
 
 static FOUND_FLAGS: &[Flag] =
@@ -42,7 +40,7 @@ static FOUND_FLAGS: &[Flag] =
 
 static KEEP_FLAGS: &[Flag] = &[
     Flag::text("data-dir", "path to the data directory of a running member to keep (required)"),
-    Flag::list("discard", "", "the ID of a history to discard"),
+    Flag::list("discard", "", "the ID of a history to discard (required)"),
 ];
 
 pub(super) const FOUND: UtlCommand = UtlCommand {
@@ -77,18 +75,12 @@ pub(super) fn found(invocation: &UtlInvocation) -> Result<(), Exit> {
 pub(super) fn keep(invocation: &UtlInvocation) -> Result<(), Exit> {
     let fs = invocation.fs.as_ref();
     let (root, overview) = read_data_dir(invocation)?;
-    let conceded = concession(fs, &overview.dir).ok().flatten().map(|[_, rival]| rival);
-    if conceded.is_none() {
-        invocation.require(&["discard"])?;
-    }
+    invocation.require(&["discard"])?;
     let parse = |text: &String| {
         text.parse().map_err(|error| Exit::bad_arguments(format!("--discard {text}: {error}")))
     };
     let texts = invocation.flags.list("discard");
-    let mut histories: Vec<HistoryId> = texts.iter().map(parse).collect::<Result<_, _>>()?;
-    if histories.is_empty() {
-        histories.extend(conceded);
-    }
+    let histories: Vec<HistoryId> = texts.iter().map(parse).collect::<Result<_, _>>()?;
 
     if !overview.has(Marker::LogBegun) {
         return Err(Exit::failure(format!("{root} holds no member")));
