@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quoin_api::etcdserverpb::RangeRequest;
-use quoin_store::{Checkpoint, LoadedStore, ReceivedId};
+use quoin_store::{Checkpoint, LoadedStore, Store, StoredConfState};
 
 use crate::files::with_files;
 use crate::input::Input;
@@ -18,7 +18,7 @@ const WHOLE: u8 = 1;
 pub(crate) const KEY_FILE: u8 = 3;
 
 /// Loads the input as a checkpoint and reads from it, which may fail but must not panic. A
-/// self-contained checkpoint that loads must be unchanged after a transfer to another member.
+/// self-contained checkpoint that loads must be unchanged after a restart.
 ///
 /// If the first byte is odd, the rest is the payload, and the target adds block framing and
 /// checksums. If it is `KEY_FILE`, the rest is the payload of the sample's key file instead.
@@ -43,27 +43,20 @@ pub fn checkpoint(data: &[u8]) {
         .expect("the start revision is not compacted")
         .for_each(drop);
     let state = State::of(&view);
-    let sent: Result<Vec<Bytes>, _> =
-        loaded.store.checkpoint(loaded.conf.clone()).stream().collect();
     let is_whole = bytes.get(16) == Some(&WHOLE);
-    if !is_whole {
-        return;
+    if is_whole {
+        let again = restarted(&mut loaded.store, loaded.conf.clone());
+        assert_eq!(State::of(&again.store.view()), state);
+        assert_eq!(again.conf, loaded.conf);
     }
-    let sent = sent.expect("the state is in memory").concat();
-    let mut again = received(&sent);
-    assert_eq!(State::of(&again.store.view()), state);
-    assert_eq!(again.conf, loaded.conf);
-    let sent_again = again.store.checkpoint(again.conf.clone()).stream();
-    let sent_again: Vec<Bytes> =
-        sent_again.map(|piece| piece.expect("the state is in memory")).collect();
-    assert_eq!(sent_again.concat(), sent);
 }
 
-/// Loads a streamed checkpoint as the receiving member would.
-pub(crate) fn received(sent: &[u8]) -> LoadedStore {
-    let id = ReceivedId { index: 1, term: 1 };
-    let fs = with_files(Path::new(DIR), [(&id.to_string()[..], sent)]);
-    id.load(&fs, Path::new(DIR)).expect("a streamed checkpoint can be loaded")
+/// Writes a checkpoint of `store`, and loads it.
+pub(crate) fn restarted(store: &mut Store, conf: StoredConfState) -> LoadedStore {
+    let dir = Path::new(DIR);
+    let fs = with_files(dir, []);
+    let written = store.checkpoint(conf).write(&fs, dir).expect("in-memory I/O succeeds");
+    Checkpoint::load(&fs, dir, written.id).expect("a written checkpoint can be loaded")
 }
 
 /// Returns the sample's checkpoint and a key file with `content`, both with the matching digest.

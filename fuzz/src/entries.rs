@@ -5,7 +5,7 @@ use quoin_api::error::Error;
 use quoin_api::raftpb::ConfChange;
 use quoin_store::{Applied, EntryData, EntryReply, Fatal, LeaseChange, Store};
 
-use crate::checkpoint::received;
+use crate::checkpoint::restarted;
 use crate::input::Input;
 use crate::state::State;
 
@@ -35,7 +35,8 @@ pub fn apply(data: &[u8]) {
         assert_eq!(hash(one), hash(other));
         while restless.collect(COLLECT_STEP) {}
         if restless.applied().index % ENTRIES_PER_RESTART == 0 {
-            restless = restarted(&mut restless);
+            let conf = restless.view().conf();
+            restless = restarted(&mut restless, conf).store;
         }
     }
     let (one, other) = (steady.view(), restless.view());
@@ -63,11 +64,4 @@ fn apply_next(store: &mut Store, kind: u8, entry: &Bytes) -> Result<Did, Fatal> 
     let reply = applied.reply();
     let Applied { request_id, conf_change, lease_change, .. } = applied;
     Ok(Did { request_id, reply, conf_change, lease_change })
-}
-
-fn restarted(store: &mut Store) -> Store {
-    let conf = store.view().conf();
-    let pieces = store.checkpoint(conf).stream();
-    let sent: Vec<Bytes> = pieces.map(|piece| piece.expect("the state is in memory")).collect();
-    received(&sent.concat()).store
 }

@@ -112,19 +112,9 @@ fn small_file() -> Vec<u8> {
 }
 
 fn checkpoint() -> Vec<Vec<u8>> {
-    let mut store = Sample::store();
-    let conf = store.view().conf();
-    let whole: Vec<Bytes> = store
-        .checkpoint(conf)
-        .stream()
-        .map(|piece| piece.expect("the state is in memory"))
-        .collect();
     let (_, index) = Sample::shared().file("checkpoint-");
     let keys = [&[KEY_FILE], &content_of(&Sample::shared().file("keys-").1)[..]].concat();
-    let files = [whole.concat(), index.clone()];
-    let plain = files.iter().map(|file| [&[0], &file[..]].concat());
-    let contents = files.iter().map(|file| [&[1], &content_of(file)[..]].concat());
-    plain.chain(contents).chain([keys]).collect()
+    vec![[&[0], &index[..]].concat(), [&[1], &content_of(index)[..]].concat(), keys]
 }
 
 fn txn_check() -> Vec<Vec<u8>> {

@@ -7,8 +7,8 @@
 //! - An *index* has one row per key, with the key's revisions and the locations of their records in
 //!   segments (see [`crate::history::segment`]). It also lists those segments. Members write this
 //!   form, because it loads without reading any record.
-//! - A *whole state* contains the records inline, in revision order. It is read for compatibility
-//!   with earlier releases. Without records, it is the head of a [`crate::transfer`].
+//! - A *whole state* contains the records inline, in revision order. Stored data can have this
+//!   form. It is written only without records, as the head of a [`crate::transfer`].
 //!
 //! Both forms omit compacted records. The file is a sequence of blocks. All integers are
 //! little-endian:
@@ -85,7 +85,7 @@
 //! | 4 | digest: CRC-32C of the content before the terminator |
 //!
 //! Suggested reading order: `format` (constants and lists), `blocks` (framing), `state`, `encode`
-//! (the common header and whole states), `encode_index` and `rows` (the index form), `auth`, `v2`,
+//! (the common header and the head), `encode_index` and `rows` (the index form), `auth`, `v2`,
 //! `job`, `flush`, `collect` and `links` (writing), `decode`, `decode_index` and `decode_rows`
 //! (reading), `files` (names and cleanup), `received` (staged snapshots).
 
@@ -122,7 +122,7 @@ mod v2;
 
 pub use decode::LoadedStore;
 pub(crate) use decode::{load_head, load_unchecked};
-pub use encode::CheckpointStream;
+pub(crate) use encode::HeadBlocks;
 pub use erasure::{Erasure, ErasureStep};
 pub use files::CheckpointId;
 pub use job::{WriteOptions, WrittenCheckpoint};
@@ -187,11 +187,6 @@ impl Checkpoint {
     /// Returns Raft's voters and learners as of the last applied entry.
     pub(crate) fn conf(&self) -> &StoredConfState {
         &self.conf
-    }
-
-    /// Encodes the checkpoint in the whole-state form, with inline records, as a stream of blocks.
-    pub fn stream(&self) -> CheckpointStream {
-        CheckpointStream::new(self.clone())
     }
 
     /// Durably writes the checkpoint to `dir`, then removes older checkpoints and unreferenced

@@ -84,8 +84,8 @@ pub use check::{
     is_txn_readonly, is_txn_serializable,
 };
 pub use checkpoint::{
-    Checkpoint, CheckpointId, CheckpointStream, Erasure, ErasureStep, LoadedStore, ReceivedId,
-    SealedLog, WriteOptions, WrittenCheckpoint,
+    Checkpoint, CheckpointId, Erasure, ErasureStep, LoadedStore, ReceivedId, SealedLog,
+    WriteOptions, WrittenCheckpoint,
 };
 pub use cluster::V2Changes;
 pub use file_error::CheckpointError;

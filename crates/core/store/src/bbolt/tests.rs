@@ -135,7 +135,7 @@ fn empty_key_round_trips() {
     let import = DbImport::read(&file(&bytes_of(&checkpoint)), path()).unwrap();
     check_same(&import.into_loaded(1).store.view(), &store.view());
     let (fs, id) = (MemFs::new(), checkpoint.id());
-    let whole = checkpoint.stream().map(Result::unwrap).collect::<Vec<_>>().concat();
+    let whole = crate::checkpoint::tests::whole_state(&checkpoint);
     fs.create(&id.path(Path::new(""))).unwrap().write_at(&whole, 0).unwrap();
     let loaded = Checkpoint::load(&fs, Path::new(""), id).unwrap();
     check_same(&loaded.store.view(), &store.view());

@@ -1,139 +1,83 @@
-//! Encodes the common checkpoint header, and the whole-state form one block at a time.
+//! Encodes the common checkpoint header, and the head of a state transfer one block at a time.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::auth;
 use super::blocks::{block, trailer_block};
-use super::format::{
-    CheckpointForm, DELETE, END, FULL_BLOCK_BYTES, HISTORY_SINCE, LEASE, MAGIC, PUT, put_bytes,
-    put_list,
-};
+use super::format::{CheckpointForm, END, FULL_BLOCK_BYTES, LEASE, MAGIC, put_bytes, put_list};
 use super::state::Checkpoint;
 use super::v2::V2Encoder;
-use crate::file_error::CheckpointError;
 use crate::lease::Leases;
 use crate::membership::Member;
-use crate::revision::Revision;
 
-/// An iterator over the blocks of a whole-state checkpoint, each with up to 64 KiB of payload. It
-/// pins the state, but buffers only a few blocks. It stops after the first error, which means that
-/// a history segment is unreadable.
-pub struct CheckpointStream {
+/// An iterator over the blocks of a whole-state checkpoint without records, each with up to 64 KiB
+/// of payload. It pins the state, but buffers only a few blocks.
+pub(crate) struct HeadBlocks {
     checkpoint: Checkpoint,
     /// Encoded content that has not been framed yet.
     content: BytesMut,
-    next: StreamSection,
+    next: HeadSection,
     offset: u64,
-    has_records: bool,
 }
 
 /// The next section to encode.
-enum StreamSection {
+enum HeadSection {
     Leases(i64),
     V2(V2Encoder),
-    Records(Revision),
     Trailer,
     Done,
 }
 
-impl CheckpointStream {
-    pub(super) fn new(checkpoint: Checkpoint) -> Self {
+impl HeadBlocks {
+    pub(crate) fn new(checkpoint: Checkpoint) -> Self {
         let mut content = BytesMut::new();
         put_head(&mut content, &checkpoint, CheckpointForm::WholeState);
-        let next = StreamSection::Leases(i64::MIN);
-        Self { checkpoint, content, next, offset: 0, has_records: true }
-    }
-
-    /// Encodes everything except the records, which a state transfer sends separately.
-    pub(crate) fn without_records(checkpoint: Checkpoint) -> Self {
-        Self { has_records: false, ..Self::new(checkpoint) }
+        Self { checkpoint, content, next: HeadSection::Leases(i64::MIN), offset: 0 }
     }
 
     /// Encodes content until a full block is buffered or the state is exhausted.
-    fn fill(&mut self) -> Result<(), CheckpointError> {
+    fn fill(&mut self) {
+        let view = &self.checkpoint.view;
         while !FULL_BLOCK_BYTES.is_reached(self.content.len()) {
             match &mut self.next {
-                StreamSection::Leases(id) => {
-                    let id = *id;
-                    self.put_leases(id);
+                HeadSection::Leases(from) => {
+                    let rest = put_leases(&mut self.content, &view.leases, *from);
+                    self.next = rest.map_or(HeadSection::V2(V2Encoder::Head), HeadSection::Leases);
                 }
-                StreamSection::V2(rows) => {
-                    if !rows.put(&mut self.content, &self.checkpoint.view.v2) {
-                        self.next = StreamSection::Records(Revision::first_of(0));
+                HeadSection::V2(rows) => {
+                    if !rows.put(&mut self.content, &view.v2) {
+                        // The list of records is empty.
+                        self.content.put_u8(END);
+                        self.next = HeadSection::Trailer;
                     }
                 }
-                StreamSection::Records(revision) => {
-                    let revision = *revision;
-                    self.put_records(revision)?;
-                }
-                StreamSection::Trailer | StreamSection::Done => return Ok(()),
+                HeadSection::Trailer | HeadSection::Done => return,
             }
         }
-        Ok(())
-    }
-
-    /// Encodes leases from ID `from` until a block is full, and sets where encoding continues.
-    fn put_leases(&mut self, from: i64) {
-        let rest = put_leases(&mut self.content, &self.checkpoint.view.leases, from);
-        self.next = rest.map_or(StreamSection::V2(V2Encoder::Head), StreamSection::Leases);
-    }
-
-    fn put_records(&mut self, from: Revision) -> Result<(), CheckpointError> {
-        let out = &mut self.content;
-        let view = &self.checkpoint.view;
-        let records = if self.has_records { Some(view.history.iter_from(from)) } else { None };
-        for record in records.into_iter().flatten() {
-            let record = record?;
-            // The iterator borrows the view and cannot be stored between calls. The next call
-            // resumes at this record.
-            if FULL_BLOCK_BYTES.is_reached(out.len()) {
-                self.next = StreamSection::Records(record.revision);
-                return Ok(());
-            }
-
-            // Omit compacted records that have not been collected yet, because loading a checkpoint
-            // does not resume garbage collection.
-            if view.is_kept(&record) {
-                out.put_u8(if record.tombstone { DELETE } else { PUT });
-                out.put_i64_le(record.revision.main);
-                out.put_u32_le(record.revision.sub);
-                put_bytes(out, &record.bytes);
-            }
-        }
-
-        out.put_u8(END);
-        self.next = StreamSection::Trailer;
-        Ok(())
     }
 }
 
-impl Iterator for CheckpointStream {
-    type Item = Result<Bytes, CheckpointError>;
+impl Iterator for HeadBlocks {
+    type Item = Bytes;
 
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Err(error) = self.fill() {
-            // Omit the trailer block, so that the reader rejects the partial output.
-            self.next = StreamSection::Done;
-            self.content.clear();
-            return Some(Err(error));
-        }
+    fn next(&mut self) -> Option<Bytes> {
+        self.fill();
 
         let length = FULL_BLOCK_BYTES.cap(self.content.len());
         let payload = self.content.split_to(length);
         let block = match self.next {
-            StreamSection::Done => return None,
+            HeadSection::Done => return None,
             // Emit the trailer only after all content, including a final short block.
-            StreamSection::Trailer if length == 0 => {
-                self.next = StreamSection::Done;
+            HeadSection::Trailer if length == 0 => {
+                self.next = HeadSection::Done;
                 trailer_block(self.offset)
             }
-            StreamSection::Trailer
-            | StreamSection::Leases(_)
-            | StreamSection::V2(_)
-            | StreamSection::Records(_) => block(self.offset, &payload),
+            HeadSection::Trailer | HeadSection::Leases(_) | HeadSection::V2(_) => {
+                block(self.offset, &payload)
+            }
         };
         self.offset += block.len() as u64;
-        Some(Ok(block))
+        Some(block)
     }
 }
 
@@ -141,8 +85,7 @@ impl Iterator for CheckpointStream {
 pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: CheckpointForm) {
     let view = &checkpoint.view;
     out.put_slice(MAGIC);
-    let version = form.version(view);
-    out.put_u32_le(version);
+    out.put_u32_le(form.version());
 
     out.put_u64_le(view.applied.index);
     out.put_u64_le(view.applied.term);
@@ -169,13 +112,12 @@ pub(super) fn put_head(out: &mut BytesMut, checkpoint: &Checkpoint, form: Checkp
     }
     put_list(out, &view.membership.deferred, put_member);
 
-    let witness = view.membership.witness();
-    if version >= HISTORY_SINCE {
-        for part in [view.history_id.origin, view.history_id.name] {
-            put_list(out, part.as_slice(), |out, number| out.put_u64_le(*number));
-        }
-        out.put_u8(u8::from(witness.is_some()));
+    for part in [view.history_id.origin, view.history_id.name] {
+        put_list(out, part.as_slice(), |out, number| out.put_u64_le(*number));
     }
+
+    let witness = view.membership.witness();
+    out.put_u8(u8::from(witness.is_some()));
     if let Some(witness) = witness {
         put_bytes(out, witness.url.as_bytes());
         put_list(out, witness.record.as_slice(), |out, name| out.put_u64_le(*name));

@@ -3,10 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, BytesMut};
-use quoin_api::history::HistoryId;
 use quoin_vfs::Threshold;
-
-use crate::view::View;
 
 pub(super) const MAGIC: &[u8; 8] = b"QUOINCKP";
 /// The first format version with packed records and key files. There is no version 9.
@@ -21,8 +18,7 @@ pub(super) const AUTH_SINCE: u32 = 5;
 pub(super) const DEFERRED_SINCE: u32 = 7;
 /// The first format version that includes a witness.
 pub(super) const WITNESS_SINCE: u32 = 11;
-/// The first format version that includes the history. A member that knows none writes the earlier
-/// versions, which older releases read.
+/// The first format version that includes the history.
 pub(super) const HISTORY_SINCE: u32 = 13;
 /// Maximum payload size of a block.
 pub(super) const BLOCK_BYTES: usize = 64 * 1024;
@@ -52,18 +48,11 @@ impl CheckpointForm {
         if version.is_multiple_of(2) { Self::Index } else { Self::WholeState }
     }
 
-    /// Returns the format version for `view`. The versions with a history ID or a witness are used
-    /// only if it has one, so that older releases can read the file otherwise.
-    pub(super) fn version(self, view: &View) -> u32 {
-        let has_history_id = view.history_id != HistoryId::UNKNOWN;
-        let has_witness = view.membership.witness().is_some();
+    /// Returns the format version in which this form is written.
+    pub(super) fn version(self) -> u32 {
         match self {
-            Self::WholeState if has_history_id => 13,
-            Self::Index if has_history_id => 14,
-            Self::WholeState if has_witness => 11,
-            Self::Index if has_witness => 12,
-            Self::WholeState => 7,
-            Self::Index => 10,
+            Self::WholeState => 13,
+            Self::Index => 14,
         }
     }
 }

@@ -10,7 +10,7 @@ mod segments;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quoin_api::etcdserverpb::{
     AlarmRequest, CompactionRequest, DeleteRangeRequest, InternalRaftRequest, LeaseGrantRequest,
@@ -21,7 +21,9 @@ use quoin_api::raftpb::ConfChange;
 use quoin_vfs::{CrashMode, FaultFs, FileSystem, MemFs, OpKind, OpenMode};
 
 use super::blocks::{block, trailer_block};
-use super::format::BLOCK_BYTES;
+use super::encode::HeadBlocks;
+use super::format::{BLOCK_BYTES, BLOCK_HEAD_BYTES, DELETE, END, PUT, put_bytes};
+use crate::revision::Revision;
 use crate::{
     AppliedEntry, Checkpoint, CheckpointError, CheckpointId, EntryData, LoadedStore, Member,
     ReceivedId, Store, StoredConfState, View, WriteOptions,
@@ -144,7 +146,7 @@ fn v2_store_round_trips() {
     for whole in [false, true] {
         let fs = new_fs();
         if whole {
-            let bytes = streamed(&store.checkpoint(conf()));
+            let bytes = whole_state(&store.checkpoint(conf()));
             let id = CheckpointId { index: store.applied().index };
             replace(&fs, &id.path(Path::new(DIR)), &bytes);
         } else {
@@ -199,11 +201,32 @@ fn replace(fs: &MemFs, path: &Path, bytes: &[u8]) {
 
 /// Returns the store encoded as a whole-state checkpoint.
 fn bytes_of(store: &mut Store) -> Vec<u8> {
-    streamed(&store.checkpoint(conf()))
+    whole_state(&store.checkpoint(conf()))
 }
 
-fn streamed(checkpoint: &Checkpoint) -> Vec<u8> {
-    checkpoint.stream().map(Result::unwrap).collect::<Vec<_>>().concat()
+/// Encodes a whole state with its records, which members only read.
+pub(crate) fn whole_state(checkpoint: &Checkpoint) -> Vec<u8> {
+    let mut head: Vec<Bytes> = HeadBlocks::new(checkpoint.clone()).collect();
+    head.pop().expect("the trailer");
+    let mut content: BytesMut = head.iter().flat_map(|block| &block[BLOCK_HEAD_BYTES..]).collect();
+    content.truncate(content.len() - 1);
+
+    let view = checkpoint.view();
+    let records = view.history.iter_from(Revision::first_of(0)).map(Result::unwrap);
+    for record in records.filter(|record| view.is_kept(record)) {
+        content.put_u8(if record.tombstone { DELETE } else { PUT });
+        content.put_i64_le(record.revision.main);
+        content.put_u32_le(record.revision.sub);
+        put_bytes(&mut content, &record.bytes);
+    }
+    content.put_u8(END);
+
+    let mut file = Vec::new();
+    for payload in content.chunks(BLOCK_BYTES) {
+        file.extend(block(file.len() as u64, payload));
+    }
+    file.extend(trailer_block(file.len() as u64));
+    file
 }
 
 #[test]
@@ -325,7 +348,7 @@ fn golden_bytes_of_a_whole_state() {
     put(&mut store, "k", b"v", 5);
     let conf = StoredConfState { voters: vec![1], learners: vec![] };
     let text = |store: &mut Store| -> String {
-        let bytes = streamed(&store.checkpoint(conf.clone()));
+        let bytes = whole_state(&store.checkpoint(conf.clone()));
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     };
     // The origin, the name, and no witness.
@@ -365,27 +388,21 @@ fn golden_bytes_of_a_whole_state() {
     let expected = format!("81010000e3153107{content}000000002fca553c9901000000000000");
     assert_eq!(text(&mut store), expected);
 
-    // A state without a history is still written as version 7.
+    // Version 7 lacks the history, version 5 also the deferred learners, and version 3 the users.
     let content = content.replacen("0d000000", "07000000", 1).replacen(history, "", 1);
-    let expected = format!("68010000fcbb5b9a{content}000000007a060e1b8001000000000000");
-    assert_eq!(text(&mut load_content(&content).store), expected);
-
-    // Version 5 lacks the deferred learners, and version 3 also the users.
     let never_compacted = "ffffffffffffffff";
     let fifth = content.replacen("07000000", "05000000", 1);
     let fifth = fifth.replacen(&format!("{never_compacted}00000000"), never_compacted, 1);
     let third = fifth.replacen("05000000", "03000000", 1).replacen(NO_USERS, "", 1);
-    for older in [fifth, third] {
+    for older in [content, fifth, third] {
         assert_eq!(load_content(&older).store.view().hash_kv(0), store.view().hash_kv(0));
     }
 }
 
 #[test]
-fn whole_state_stream_round_trips() {
+fn whole_state_round_trips() {
     let mut store = full_store();
     let bytes = bytes_of(&mut store);
-    let pieces = store.checkpoint(conf()).stream().map(Result::unwrap);
-    assert!(pieces.into_iter().all(|piece| piece.len() <= BLOCK_BYTES + 8));
     let fs = new_fs();
     replace(&fs, &store.checkpoint(conf()).id().path(Path::new(DIR)), &bytes);
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &store);

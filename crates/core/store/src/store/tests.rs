@@ -582,7 +582,6 @@ fn views_and_checkpoints_are_send_and_sync() {
     fn sent<T: Send>() {}
     shared::<crate::View>();
     shared::<crate::Checkpoint>();
-    sent::<crate::CheckpointStream>();
     sent::<Store>();
 }
 

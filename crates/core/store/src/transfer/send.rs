@@ -9,7 +9,7 @@ use quoin_vfs::Threshold;
 use super::frame::{FrameEncoder, FrameKind};
 use super::resume::{StreamStart, TransferOffer, TransferOrigin, put_revision};
 use crate::bbolt::ExportError;
-use crate::checkpoint::{Checkpoint, CheckpointStream};
+use crate::checkpoint::{Checkpoint, HeadBlocks};
 use crate::file_error::CheckpointError;
 use crate::history::Chunk;
 use crate::record::Record;
@@ -30,7 +30,7 @@ pub struct TransferStream<'a> {
     view: &'a View,
     start: StreamStart,
     records: Box<dyn Iterator<Item = Result<Record, CheckpointError>> + 'a>,
-    head: CheckpointStream,
+    head: HeadBlocks,
     batch_bytes: usize,
     /// Uncompressed size of the records returned so far.
     record_bytes: u64,
@@ -68,7 +68,7 @@ impl Checkpoint {
             view,
             start,
             records: Box::new(view.records_from(start.after.unwrap_or_default())),
-            head: CheckpointStream::without_records(self.clone()),
+            head: HeadBlocks::new(self.clone()),
             batch_bytes: batch_bytes.max(1),
             record_bytes: 0,
             is_after_records: false,
@@ -119,7 +119,7 @@ impl TransferStream<'_> {
             }
             FrameKind::Records => self.put_records(&mut buffer)?,
             FrameKind::Head => match self.head.next() {
-                Some(block) => buffer.put_slice(&block?),
+                Some(block) => buffer.put_slice(&block),
                 None => return self.frame(FrameKind::End),
             },
             FrameKind::End => {

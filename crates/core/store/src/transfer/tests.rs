@@ -145,7 +145,7 @@ fn received_state_equals_the_source() {
 /// The head is a whole-state checkpoint. A member that offers this version must be able to read it.
 #[test]
 fn version_fixes_the_format_of_the_head() {
-    let block = Store::new().checkpoint(conf()).stream().next().unwrap().unwrap();
+    let block = crate::checkpoint::HeadBlocks::new(Store::new().checkpoint(conf())).next().unwrap();
     assert_eq!((VERSION, &block[16..20]), (2, &13_u32.to_le_bytes()[..]));
     assert_eq!(TransferOffer::decode(&3_u32.to_le_bytes()), None);
     assert_eq!(TransferOffer::decode(b"<html>"), None);

@@ -93,7 +93,6 @@ fn index_and_segment() {
     ];
     assert_eq!(file(&fs, "segment-0000000000000000"), segment.concat());
     let index = [
-        &head("0a000000"),
         "01000000", // segments: number, length, checksum, value file, dictionaries
         "0000000000000000",
         "7000000000000000",
@@ -108,7 +107,15 @@ fn index_and_segment() {
         "03001400003a",
         "00",
     ];
-    assert_eq!(content(&fs, "checkpoint-0000000000000003"), index.concat());
+    let alarms = ["00000000", NO_USERS, "0105"].concat();
+    let without_history = ["00000000", "00000000", "00", &alarms].concat();
+    let expected = head("0e000000").replacen(&alarms, &without_history, 1) + &index.concat();
+    assert_eq!(content(&fs, "checkpoint-0000000000000003"), expected);
+
+    // Version 10 has neither a history nor a witness.
+    let path = CheckpointId { index: 3 }.path(Path::new(DIR));
+    replace(&fs, &path, &framed(&(head("0a000000") + &index.concat())));
+    check_same(&load_newest(&fs).unwrap().unwrap().store.view(), &two_keys().view());
 }
 
 /// A member must start from these files, and its next checkpoint must keep the old segment.
@@ -159,7 +166,7 @@ fn checkpoint_8_and_segment_1_are_readable() {
         (0..20).for_each(|_| put(store, "k", &[b'x'; 500], 0));
     }
     let id = write(&fs, &mut store).unwrap();
-    assert_eq!(id.format(&fs, dir).unwrap(), 10);
+    assert_eq!(id.format(&fs, dir).unwrap(), 14);
     Checkpoint::scrub(&fs, dir, id, &mut |_| ()).unwrap();
     check_loaded(&load_newest(&fs).unwrap().unwrap(), &expected);
 }
@@ -271,7 +278,7 @@ fn check_hex(found: &str, expected: &str) {
 }
 
 #[test]
-fn witness_is_stored_in_version_12() {
+fn witness_is_stored_in_version_14_and_read_from_version_12() {
     use quoin_api::raftpb::{ConfChange, ConfChangeType};
 
     let mut store = two_keys();
@@ -285,16 +292,18 @@ fn witness_is_stored_in_version_12() {
     store.checkpoint(conf).write(&fs, Path::new(DIR)).unwrap();
     let witness = "0600000073333a2f2f62010000000700000000000000";
     let alarms = ["00000000", NO_USERS, "0105"].concat();
-    let expected = head("0c000000").replacen("0300000000000000", "0400000000000000", 1).replacen(
-        &alarms,
-        &[witness, &alarms].concat(),
-        1,
-    );
-    assert!(content(&fs, "checkpoint-0000000000000004").starts_with(&expected));
-    let loaded =
-        super::super::decode::load(&fs, &Path::new(DIR).join("checkpoint-0000000000000004"))
-            .unwrap();
-    assert_eq!(loaded.store.membership().witness(), to.as_ref());
+    let with_witness = |version, flags: &str| {
+        let head = head(version).replacen("0300000000000000", "0400000000000000", 1);
+        head.replacen(&alarms, &[flags, witness, &alarms].concat(), 1)
+    };
+    let written = content(&fs, "checkpoint-0000000000000004");
+    let rest = written.strip_prefix(&with_witness("0e000000", "000000000000000001")).unwrap();
+
+    for content in [with_witness("0c000000", "") + rest, written.clone()] {
+        replace(&fs, &CheckpointId { index: 4 }.path(Path::new(DIR)), &framed(&content));
+        let loaded = load_newest(&fs).unwrap().unwrap();
+        assert_eq!(loaded.store.membership().witness(), to.as_ref());
+    }
 }
 
 #[test]
