@@ -26,13 +26,15 @@ fn wait_for_one_history(cluster: &Cluster) {
     });
 }
 
-/// With `QUOIN_OLDER_ETCD`, this also upgrades from that release.
 #[test]
 fn rolling_move_from_etcd_and_back_has_no_conflict() {
     move_and_return(&reference_etcd());
-    if let Some(older) = older_etcd() {
-        move_and_return(&older);
-    }
+}
+
+/// `.ci/run full upgrade` builds that release.
+#[test]
+fn rolling_upgrade_from_the_last_release_and_back_has_no_conflict() {
+    move_and_return(&older_etcd().expect("QUOIN_OLDER_ETCD names the etcd of the last release"));
 }
 
 fn move_and_return(origin: &Path) {
