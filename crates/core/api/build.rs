@@ -23,8 +23,8 @@ fn generate_servers() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::create_dir_all(&generated)?;
 
     for (package, proto) in SERVICES {
-        // quoin's own services gain methods, which must not break existing implementations. etcd's
-        // have no defaults, because tonic would then drop the associated types of their streams.
+        // quoin's own services gain methods, which must not break a user's mock. etcd's have no
+        // defaults, because tonic would then drop the associated types of their streams.
         tonic_prost_build::configure()
             .generate_default_stubs(package == "quoinpb")
             .build_client(false)

@@ -19,8 +19,8 @@ const PACKAGES: &[(&str, &[&str])] = &[
 /// The profiles that users install with.
 const PROFILES: &[&str] = &["profile.release", "profile.dist"];
 
-/// Reports the programs that `cargo install PACKAGE` would skip, and install flags that it would
-/// reject. `metadata` is the output of `cargo metadata --no-deps`.
+/// Reports the programs that `cargo install PACKAGE` would skip. `metadata` is the output of
+/// `cargo metadata --no-deps`.
 pub(super) fn check_programs(metadata: &Value) -> Vec<Finding> {
     let package = |name| find(&metadata["packages"], |package| package["name"] == name);
     let mut findings = Vec::new();
@@ -34,10 +34,6 @@ pub(super) fn check_programs(metadata: &Value) -> Vec<Finding> {
                 findings.push(Finding::new(name, 0, message));
             }
         }
-    }
-
-    if package("quoin")["features"]["programs"].is_null() {
-        findings.push(Finding::new("quoin", 0, "must accept `--features programs`"));
     }
     findings
 }
@@ -75,7 +71,7 @@ mod tests {
         let package = |(name, programs): &(&str, &[&str])| {
             let targets = programs.iter().map(|name| json!({"name": name, "kind": ["bin"]}));
             let targets: Value = targets.collect();
-            json!({"name": name, "targets": targets, "features": {"programs": []}})
+            json!({"name": name, "targets": targets})
         };
         json!({"packages": Value::from_iter(PACKAGES.iter().map(package))})
     }
@@ -92,14 +88,6 @@ mod tests {
             Finding::new("quoin-server", 0, "must install etcd without a feature"),
         ];
         assert_eq!(check_programs(&metadata), expected);
-    }
-
-    #[test]
-    fn missing_feature_is_reported() {
-        let mut metadata = metadata();
-        metadata["packages"][0]["features"] = json!({});
-        let expected = Finding::new("quoin", 0, "must accept `--features programs`");
-        assert_eq!(check_programs(&metadata), [expected]);
     }
 
     #[test]

@@ -26,7 +26,7 @@ use tonic::{Code, Request, Status};
 use crate::connection::{EndpointConnection, Unprocessed};
 use crate::credentials::TOKEN;
 use crate::pool::Pool;
-use crate::{API_VERSION, Addresses, Client, Error, FailedAttempt};
+use crate::{API_VERSION, Addresses, Client, ConnectionFailure, Error, FailedAttempt};
 
 const LIBRARY: &str = concat!("quoin-client/", env!("CARGO_PKG_VERSION"));
 static USER_AGENT: OnceLock<AsciiMetadataValue> = OnceLock::new();
@@ -333,7 +333,7 @@ fn unreachable(pool: &Pool) -> Error {
         Some(failure) => failure.grpc_text(),
         None => "context deadline exceeded while waiting for connections to become ready".into(),
     };
-    Error::Deadline { unreachable: Some(reason) }
+    Error::Deadline { unreachable: Some(ConnectionFailure(reason)) }
 }
 
 /// Decodes a response.

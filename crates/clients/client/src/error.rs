@@ -4,7 +4,6 @@ use std::fmt;
 
 use quoin_api::error::Error as EtcdError;
 use quoin_api::rpc::WITHDRAWN_MESSAGE;
-use ref_cast::RefCast;
 use tonic::{Code, Status};
 
 /// An error from a client operation.
@@ -23,7 +22,7 @@ pub enum Error {
     Deadline {
         /// The reason that no connection was available, or `None` if the request was sent. It is
         /// also the error's [`source`](std::error::Error::source).
-        unreachable: Option<String>,
+        unreachable: Option<ConnectionFailure>,
     },
     /// A snapshot stream closed without its trailing checksum.
     ChecksumMissing {
@@ -94,7 +93,7 @@ impl Error {
             Self::Status { code, message } => (*code, message.as_str()),
             Self::Deadline { unreachable } => {
                 let message = match unreachable {
-                    Some(reason) => reason.as_str(),
+                    Some(ConnectionFailure(reason)) => reason.as_str(),
                     None => EtcdError::ContextDeadlineExceeded.message(),
                 };
                 (Code::DeadlineExceeded, message)
@@ -192,14 +191,13 @@ impl fmt::Display for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         let Self::Deadline { unreachable: Some(reason) } = self else { return None };
-        Some(ConnectionFailure::ref_cast(reason))
+        Some(reason)
     }
 }
 
-/// Presents the public `String` in [`Error::Deadline`] as an error.
-#[derive(Debug, RefCast)]
-#[repr(transparent)]
-struct ConnectionFailure(String);
+/// The reason why no endpoint could be reached, which is the source of [`Error::Deadline`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectionFailure(pub String);
 
 impl fmt::Display for ConnectionFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -106,7 +106,7 @@ pub use connect_failure::{ConnectFailure, ConnectStage};
 pub use credentials::Credentials;
 pub use discovery::{Discovered, Target, discover, discover_records, look_up_service};
 pub use election::{Election, ElectionObserver, Leadership};
-pub use error::Error;
+pub use error::{ConnectionFailure, Error};
 pub use forward::{ForwardedCall, Responses};
 pub use kv::Kv;
 pub use lease::KeepAlive;

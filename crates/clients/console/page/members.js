@@ -29,23 +29,23 @@ const ENDPOINT_TIMEOUT_MS = 2000;
 /** The lag in entries from which a member is marked, as in `etcdctl diagnose`. */
 const LAG_ENTRIES = 10_000;
 
-/** The routes that may return all states. Older releases lack the first, and etcd has neither. */
-const routes = new Set(["quoin/assess", "quoin/member-states"]);
+/** False once the server has rejected `quoin/assess` as unknown, as etcd does. */
+let canAssess = true;
 
-/** @returns {Promise<States>} The states. Never fails, but sets `isPartial` if a route does. */
+/** @returns {Promise<States>} The states. Never fails, but sets `isPartial` if `Assess` does. */
 export async function readStates() {
   let isPartial = false;
-  for (const route of routes) {
+  if (canAssess) {
     try {
-      const response = await api.call(route, {}, { timeoutMs: api.SHORT_TIMEOUT_MS });
-      const { members = [], alarms = [] } = response.states ?? response;
-      return { members, alarms, evidence: response.evidence, isPartial };
+      const response = await api.call("quoin/assess", {}, { timeoutMs: api.SHORT_TIMEOUT_MS });
+      const { members = [], alarms = [] } = response.states;
+      return { members, alarms, evidence: response.evidence };
     } catch (/** @type {any} */ error) {
-      if (api.isUnsupported(error)) routes.delete(route);
-      else isPartial = true;
-      if (api.isUnavailable(error)) break;
+      canAssess = !api.isUnsupported(error);
+      isPartial = canAssess;
     }
   }
+
   const others = api.otherEndpoints();
   const statuses = others.slice(0, ENDPOINTS_MAX).map((endpoint) => {
     const options = { endpoint, timeoutMs: ENDPOINT_TIMEOUT_MS };

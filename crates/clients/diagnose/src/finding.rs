@@ -25,14 +25,12 @@ pub struct Finding {
 
 impl Serialize for Finding {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut finding = serializer.serialize_struct("Finding", 8)?;
+        let mut finding = serializer.serialize_struct("Finding", 7)?;
         finding.serialize_field("kind", &self.kind)?;
         finding.serialize_field("severity", &self.severity)?;
         finding.serialize_field("what", &self.what)?;
         finding.serialize_field("why", &self.why)?;
         finding.serialize_field("fix", &self.fix)?;
-        // The deprecated name of `fix`, which scripts may still read.
-        finding.serialize_field("mend", &self.fix)?;
         finding.serialize_field("follows_from", &self.follows_from)?;
         finding.serialize_field("affects_health", &self.affects_health())?;
         finding.end()

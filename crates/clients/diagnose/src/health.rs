@@ -1,6 +1,6 @@
 //! Derives from an observation who is up, who leads, and the state of the quorum and the witness.
 //!
-//! Each fact about the witness has several sources, because older releases give no evidence, the
+//! Each fact about the witness has several sources, because etcd gives no evidence, the
 //! console has the metrics of only one member, and a member's metrics may be unreadable.
 
 use quoin_api::quoinpb::WitnessStatusResponse;

@@ -120,7 +120,7 @@ pub struct ObservedMember {
     pub witness: WitnessStatusResponse,
     /// Whether the member reported that it lacks v2 keys. See also [`Self::rejects_v2`].
     pub has_stale_v2: bool,
-    /// The member's evidence of its health. etcd and older releases report none.
+    /// The member's evidence of its health. etcd reports none.
     pub evidence: Option<HealthEvidence>,
     /// The member's metrics at the start of the observation.
     #[serde(skip)]

@@ -1,7 +1,7 @@
 //! Adds the members' responses to an observation.
 //!
 //! A member's state can arrive from the member itself and through a peer. The later one wins,
-//! unless it has fewer fields: etcd gives a peer only its version, and older releases no evidence.
+//! unless it has fewer fields: etcd gives a peer only its version, and no evidence.
 
 use quoin_api::etcdserverpb::{AlarmMember, Member};
 use quoin_api::quoinpb::{AssessResponse, MemberHealth, MemberState};

@@ -37,7 +37,7 @@ pub struct HistoryClaim {
 }
 
 impl HistoryId {
-    /// The history of etcd, of an older release, and of a member without a log.
+    /// The history of etcd, of data that has recorded none, and of a member without a log.
     pub const UNKNOWN: Self = Self { origin: None, name: None };
     /// The history of a cluster that is being founded.
     pub const FOUNDING: Self = Self { origin: Some(0), name: None };

@@ -91,7 +91,7 @@ impl<'a> Situation<'a> {
             return Ok(None);
         }
 
-        // etcd and older releases cannot apply the addition of several learners.
+        // etcd cannot apply the addition of several learners.
         let is_manual = |member: &&ObservedSeat| match member.profile {
             _ if member.seat.role == SeatRole::Replica => false,
             Some(profile) => profile.size == 0,

@@ -21,7 +21,6 @@ pub struct Profile {
     /// Whether the node wants to be a read replica.
     pub is_replica: bool,
     /// Whether the node wants to be replaced.
-    #[serde(default)]
     pub is_retiring: bool,
 }
 
@@ -79,10 +78,8 @@ pub struct MemberState {
     /// False while the member is corrupt or being rebuilt.
     pub is_intact: bool,
     /// Whether the member lacks disk space, or nearly does.
-    #[serde(default)]
     pub lacks_space: bool,
     /// The member's evidence of its health.
-    #[serde(default)]
     pub evidence: HealthEvidence,
     /// The membership as of the applied index.
     pub seats: Vec<Seat>,

@@ -423,7 +423,7 @@ pub(crate) fn read_corruption_marker(
 const MEMBERS: &str = "members";
 /// Suffix of a quarantined directory.
 const QUARANTINED: &str = ".damaged";
-/// The markers with which earlier releases record that a rebuild is complete.
+/// The markers in stored data that record that a rebuild is complete.
 const OLD_OUTCOMES: [Marker; 2] = [Marker::RebuildDone, Marker::RebuildKeep];
 
 fn failed(path: &Path, source: io::Error) -> RebuildError {

@@ -271,7 +271,7 @@ impl<C: ClientWaiters> Node<C> {
         }
 
         // Buffer the entries and propose them later as this node's own. Raft would drop them while
-        // there is no leader, and an older quoin rejects those that return to their sender.
+        // there is no leader, and forwarding could return them to their sender.
         if let Body::Propose { entries } = &message.body
             && (self.raft.role() != Role::Leader || self.raft.is_transferring())
             && entries.iter().all(|entry| entry.kind == EntryKind::Normal)

@@ -5,7 +5,7 @@
 //! only asks the leader to forget its progress. The request is a rejection of index zero, which
 //! matches in every log. The leader confirms with an empty feed that the node is a learner.
 //!
-//! etcd and older releases ignore the request, and the replica then proceeds like any other node.
+//! etcd ignores the request, and the replica then proceeds like any other node.
 
 use crate::message::{Body, Rejection};
 use crate::raft::Raft;

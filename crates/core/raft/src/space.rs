@@ -9,8 +9,8 @@
 //! its report, which lets it release its last WAL segment, and those up to a nearby compaction.
 //!
 //! Nothing of this is stored, and safety does not depend on it. A new leader learns it from the
-//! first responses. etcd and earlier releases ignore both fields: they count as having space, and
-//! as leaders they send entries to every follower.
+//! first responses. etcd ignores both fields: it counts as having space, and as the leader it sends
+//! entries to every follower.
 
 use crate::types::NodeId;
 

@@ -18,7 +18,7 @@
 //! | 28 | 4 | running checksum of the log at that offset, little-endian |
 //! | 32 | 4 | CRC-32C of bytes 0 to 23 and 28 to 31, little-endian |
 //!
-//! Earlier releases read and write only the first 28 bytes, which invalidates the rest.
+//! A stored mark may have only the first 28 bytes, or a stale rest, which its checksum reveals.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -239,7 +239,7 @@ fn may_return_to_etcd_3_4(services: &Services) -> bool {
 /// Takes the password out of a request that will carry its hash.
 ///
 /// An etcd 3.4 that applied the entry later would let the user log in without a password. It gets a
-/// random one instead, which later releases ignore.
+/// random one instead, which later versions of etcd ignore.
 fn take_password(services: &Services, password: &mut String) -> Result<String, Error> {
     let needs_decoy = may_return_to_etcd_3_4(services);
     let decoy = if needs_decoy { quoin_auth::random_password()? } else { String::new() };

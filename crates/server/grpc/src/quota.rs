@@ -34,8 +34,8 @@ const QUOTA_BYTES_RECOMMENDED_MAX: i64 = 8 << 30;
 const KEY_COST: i64 = 256;
 /// The cost of a lease, as in etcd.
 pub(crate) const LEASE_COST: i64 = 64;
-/// Leases are free up to this fraction of the quota. Earlier releases did not count them, and an
-/// upgrade must not push a store over its quota.
+/// Leases are free up to this fraction of the quota. Stored data may have been admitted without
+/// counting them, and must not exceed its quota because of that.
 const FREE_LEASES_DIVISOR: usize = 8;
 /// A value is written to the WAL, and then possibly to a segment.
 const DISK_COPIES: u64 = 2;

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn failed_attempt_log_matches_etcd() {
-        let error = Error::Deadline { unreachable: Some("refused".to_owned()) };
+        let failure = quoin_client::ConnectionFailure("refused".to_owned());
+        let error = Error::Deadline { unreachable: Some(failure) };
         let attempt = FailedAttempt {
             target: "127.0.0.1:1",
             addresses: None,

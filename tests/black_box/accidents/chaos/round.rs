@@ -77,7 +77,7 @@ fn check_progress(site: &mut Deployment, active: &ActiveFault, is_voter: bool) {
 }
 
 fn aggravate(site: &mut Deployment, active: ActiveFault, rng: &mut Rng) {
-    // etcd and older releases give no evidence, so only their silence shows.
+    // etcd gives no evidence, so only its silence shows.
     let is_visible = site.layout.foreign.is_none() || active.fault == Fault::Killed;
     match rng.below(10) {
         0..6 if is_visible => check_tolerance(site, Some(active.victim), rng),

@@ -536,7 +536,7 @@ pub struct NodeHistory {
 pub struct AssessResponse {
     #[prost(message, optional, tag = "1")]
     pub states: ::core::option::Option<MemberStatesResponse>,
-    /// One element for each member that reports evidence. etcd and older releases do not.
+    /// One element for each member that reports evidence. etcd does not.
     #[prost(message, repeated, tag = "2")]
     pub evidence: ::prost::alloc::vec::Vec<MemberHealth>,
     /// How many more voters may fail. 0 with `local_only`.

@@ -40,7 +40,7 @@ pub(super) fn seconds(value: i64) -> i64 {
 
 /// Returns the seconds that a leader inherits from the leader of `previous`, or 0 for the full TTL.
 ///
-/// A positive value comes from etcd or an older release and may be stale. It yields `i64::MAX`: the
+/// A positive value comes from etcd or stored data, and may be stale. It yields `i64::MAX`: the
 /// lease gets its full TTL, and the leader clears the value because etcd members would obey it.
 pub(super) fn inherited(value: i64, previous: Term) -> i64 {
     if value > 0 {

@@ -3,7 +3,7 @@
 //! `--max-learners` is local policy: the proposer checks it, and marks the entry if its limit is
 //! above the default. Apply accepts every marked learner.
 //!
-//! etcd and older quoin releases write no mark. They propose first and let each member apply its
+//! etcd writes no mark, and stored logs may lack it. etcd proposes first. Each member applies its
 //! own limit, so the entry does not show whether the cluster accepted a second learner. Apply
 //! rejects such a learner, following the default limit, and remembers it as *deferred*. The
 //! operator only learns the new ID if the addition succeeds, so a later entry with that ID proves

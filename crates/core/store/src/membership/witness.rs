@@ -1,7 +1,7 @@
 //! The cluster's witness, and the log entry that changes it. `docs/internals/witness.md` defines
 //! the witness and its record.
 //!
-//! The entry is an update of member 0, which etcd and older releases reject without any effect.
+//! The entry is an update of member 0, which etcd rejects without any effect.
 //!
 //! Invariants:
 //! - Only such an entry introduces a record. A change of the voters drops it.

@@ -1,6 +1,6 @@
 //! A member's report about itself, which it serves as JSON at `GET /quoin/member-state`.
 //!
-//! A peer without that route, which is etcd or an older quoin, reports only its version.
+//! A peer without that route, which is etcd, reports only its version.
 
 use futures_util::future::{select_ok, try_join};
 use http::{HeaderValue, Response, StatusCode};
@@ -21,9 +21,9 @@ pub struct MemberReport {
     /// The state, without the fields that come from the member list.
     #[serde(flatten, with = "MemberStateFields")]
     pub state: MemberState,
-    /// `None` for etcd and older releases.
+    /// `None` for etcd.
     pub evidence: Option<HealthEvidence>,
-    /// Whether it has `CompactHashCheck`. `None` for etcd and older releases.
+    /// Whether it has `CompactHashCheck`. `None` for etcd.
     pub(crate) checks_compactions: Option<bool>,
     /// Whether its data has come from etcd. A member that joins later learns that from its peers.
     #[serde(default)]

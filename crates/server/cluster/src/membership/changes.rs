@@ -187,7 +187,7 @@ impl MemberChanges {
 
     /// Returns a member that is not known to support quoin's extensions of the peer protocol.
     ///
-    /// That is etcd, an older quoin, or a member that has not connected yet. Read replicas are
+    /// That is etcd, or a member that has not connected yet. Read replicas are
     /// skipped, because only quoin can be one.
     pub(crate) fn member_without_extensions(&self) -> Option<u64> {
         let view = self.member.view();

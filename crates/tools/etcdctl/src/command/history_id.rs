@@ -7,7 +7,7 @@ use quoin_client::Code;
 use crate::errors::rpc_error;
 use crate::globals::Globals;
 
-/// Returns the cluster's history. It is unknown for etcd, an older release and a proxy.
+/// Returns the cluster's history. It is unknown for etcd and for a proxy.
 pub(super) async fn history_of(globals: &Globals) -> Result<HistoryId, Exit> {
     let client = globals.anonymous_client(globals.endpoints.clone(), None).map_err(rpc_error)?;
     match client.histories().await {

@@ -97,7 +97,7 @@ async fn survey_members(globals: &Globals) -> Result<Survey, Exit> {
     let members = observed.members.iter_mut().take(PROBES_MAX);
     let (probed, relayed) = tokio::join!(
         join_all(members.map(|member| probe::probe(globals, member, &own, relay))),
-        probe::read_states(&relay.client, &relay.endpoint, MemberStatesRequest::default()),
+        relay.client.assess(&relay.endpoint, MemberStatesRequest::default()),
     );
     let mut links = BTreeMap::new();
     for (link, alarms) in probed.into_iter().flatten() {

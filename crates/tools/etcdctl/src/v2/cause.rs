@@ -17,7 +17,9 @@ use quoin_api::error::Error as EtcdError;
 use quoin_cli::exit::Exit;
 use quoin_cli::{output, progress};
 use quoin_client::v2::fetch;
-use quoin_client::{Client, Code, ConnectFailure, ConnectStage, Error, Options, Tls};
+use quoin_client::{
+    Client, Code, ConnectFailure, ConnectStage, ConnectionFailure, Error, Options, Tls,
+};
 use quoin_gocompat::UrlParts;
 use quoin_tls::TlsRejection;
 
@@ -63,7 +65,7 @@ pub(crate) fn note_attempt(endpoint: &str, error: &Error) {
 
 /// Describes the errors that the client retries until they end as a plain deadline.
 fn hidden_cause(error: &Error) -> Option<String> {
-    let Error::Deadline { unreachable: Some(reason) } = error else {
+    let Error::Deadline { unreachable: Some(ConnectionFailure(reason)) } = error else {
         return (error.code() == Some(Code::Unavailable)).then(|| error.to_string());
     };
 
@@ -192,10 +194,11 @@ mod tests {
     #[test]
     fn only_retried_errors_are_hidden() {
         let reason = format!("{BALANCER_PREFIX}{DIAL_PREFIX}dial tcp a:1: refused\"");
+        let unreachable = |reason| Error::Deadline { unreachable: Some(ConnectionFailure(reason)) };
         let no_leader = EtcdError::NoLeader;
         for (error, expected) in [
-            (Error::Deadline { unreachable: Some(reason) }, Some("dial tcp a:1: refused")),
-            (Error::Deadline { unreachable: Some("other".to_owned()) }, Some("other")),
+            (unreachable(reason), Some("dial tcp a:1: refused")),
+            (unreachable("other".to_owned()), Some("other")),
             (Error::Deadline { unreachable: None }, None),
             (Error::Server(no_leader), Some(no_leader.message())),
             (Error::Server(EtcdError::PermissionDenied), None),

@@ -1,5 +1,4 @@
-//! A mock of the first version of the `Inspect` service. Only quoin-client enables the server
-//! traits of quoin-api here.
+//! A mock of two methods of the `Inspect` service, with the server traits of quoin-api.
 
 use quoin_api::quoinpb::inspect_server::Inspect;
 use quoin_client::api::quoinpb::{
@@ -24,7 +23,7 @@ impl Inspect for Mock {
 }
 
 #[tokio::test]
-async fn later_methods_default_to_unimplemented() {
+async fn other_methods_default_to_unimplemented() {
     let status = Mock.browse(Request::new(BrowseRequest::default())).await.unwrap_err();
     assert_eq!(status.code(), Code::Unimplemented);
 }

@@ -39,7 +39,7 @@ const DELAY_MAX: Duration = Duration::from_millis(250);
 /// The time of a change is shown as exact if its bounds are at most this far apart.
 const WIDTH_EXACT_MS: u64 = 3000;
 
-const UNSUPPORTED: &str = "the server keeps no times of revisions (it is etcd, an older quoin or \
+const UNSUPPORTED: &str = "the server keeps no times of revisions (it is etcd or \
     a proxy)";
 
 /// The members that are asked for times.

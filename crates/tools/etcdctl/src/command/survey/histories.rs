@@ -12,7 +12,7 @@ use quoin_health::Obstacle;
 use super::contact::connect;
 use crate::globals::Globals;
 
-/// Returns the responses of the endpoints. etcd and older releases give none.
+/// Returns the responses of the endpoints. etcd gives none.
 pub(super) async fn fetch(globals: &Globals) -> Vec<HistoriesResponse> {
     let options = Options { credentials: None, ..globals.options.clone() };
     let ask =

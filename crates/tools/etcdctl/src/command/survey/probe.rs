@@ -129,7 +129,7 @@ impl MemberLink {
 
     async fn own_state(&self) -> Result<AssessResponse, Error> {
         let request = MemberStatesRequest { local_only: true };
-        match read_states(&self.client, &self.endpoint, request).await {
+        match self.client.assess(&self.endpoint, request).await {
             Err(error) if is_unknown_method(&error) => {
                 let states = Some(states_of(self.client.status(&self.endpoint).await?));
                 Ok(AssessResponse { states, ..AssessResponse::default() })
@@ -150,22 +150,7 @@ impl MemberLink {
     }
 }
 
-/// Returns the states that a quoin member reports. An older release reports no evidence.
-pub(super) async fn read_states(
-    client: &Client,
-    endpoint: &str,
-    request: MemberStatesRequest,
-) -> Result<AssessResponse, Error> {
-    match client.assess(endpoint, request).await {
-        Err(error) if is_unknown_method(&error) => {
-            let states = Some(client.member_states(endpoint, request).await?);
-            Ok(AssessResponse { states, ..AssessResponse::default() })
-        }
-        response => response,
-    }
-}
-
-/// An older learner rejects an unknown method as it does most known ones.
+/// An etcd learner rejects an unknown method as it does most known ones.
 fn is_unknown_method(error: &Error) -> bool {
     error.code() == Some(Code::Unimplemented)
         || *error == Error::Server(EtcdError::NotSupportedForLearner)
