@@ -1,6 +1,6 @@
 //! Fuzzes the decoding of untrusted values as Kubernetes objects.
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 use quoin_kubernetes::{DecodedValue, open, replace};
 
 /// Decodes the input as a Kubernetes value. An unmodified object must re-encode to the same bytes.

@@ -1,7 +1,7 @@
 //! Fuzzes the small text decoders: HTTP/1, YAML and JSON, Go syntax, and limit rules.
 
 use bytes::Bytes;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
@@ -38,7 +38,7 @@ fn http1(bytes: &[u8]) {
 /// Checks that JSON documents round-trip, and that strings round-trip through the YAML that
 /// `etcdctl edit` shows.
 fn document(bytes: &[u8]) {
-    if let Ok(file) = quoin_gocompat::yaml::read(bytes) {
+    if let Ok(file) = quoin_yaml::read(bytes) {
         file.root.to_yaml();
     }
     if let Ok(node) = YamlNode::from_json(bytes) {
@@ -47,7 +47,7 @@ fn document(bytes: &[u8]) {
     if let Ok(text) = str::from_utf8(bytes) {
         let node = YamlNode::Map([("name".to_owned(), YamlNode::Text(text.to_owned()))].into());
         assert_eq!(
-            quoin_gocompat::yaml::read(node.to_yaml().as_bytes()).map(|file| file.root),
+            quoin_yaml::read(node.to_yaml().as_bytes()).map(|file| file.root),
             Ok(node)
         );
     }

@@ -1,11 +1,11 @@
 //! `POST /console/validate?format=yaml`: checks the syntax of a value before the page saves it.
 //!
-//! The check reads parser events instead of calling `gocompat::yaml::read`, which ignores all
+//! The check reads parser events instead of calling `quoin_yaml::read`, which ignores all
 //! documents but the first, and accepts duplicate keys.
 
 use std::collections::BTreeSet;
 
-use quoin_gocompat::yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents};
+use quoin_yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents};
 
 use crate::worker::BoundedWorker;
 

@@ -6,7 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ciborium::Value;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 /// Tag 55799, "self-described CBOR".
 pub(crate) const PREFIX: &[u8] = b"\xd9\xd9\xf7";

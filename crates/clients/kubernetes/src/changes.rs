@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 use similar::{ChangeTag, TextDiff};
 
 use crate::{DecodedValue, open_compressed};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use crate::schema::{self, Cardinality, FieldSchema, FieldType, MessageSchema};
 use crate::special;

@@ -1,6 +1,6 @@
 //! Converts a stored value to editable text and back.
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use crate::{DecodedValue, PLAIN_BYTES_MAX, UnreadableValue, cbor, decompress, open, replace};
 
@@ -60,7 +60,7 @@ impl Editable {
 
         let old = &*decompress(old, PLAIN_BYTES_MAX).map_err(|error| error.to_string())?;
         let value = if self.is_object {
-            let file = quoin_gocompat::yaml::read(&edited)?;
+            let file = quoin_yaml::read(&edited)?;
             if file.has_more_documents {
                 return Err("the text has more than one document".to_owned());
             }

@@ -6,7 +6,7 @@
 //!
 //! Errors start with the path in the object: `.spec.replicas: ...`.
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -24,7 +24,7 @@ mod wire;
 
 use std::fmt;
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use decode::DecodeState;
 use envelope::ObjectEnvelope;

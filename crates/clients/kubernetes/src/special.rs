@@ -1,7 +1,7 @@
 //! Types with a custom JSON form: times, durations, quantities, `IntOrString` and embedded JSON.
 
 use quoin_gocompat::GoDuration;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 use time::OffsetDateTime;
 
 use crate::schema::FieldType;

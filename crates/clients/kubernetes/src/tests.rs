@@ -50,7 +50,7 @@ status: {}
 #[test]
 fn unknown_fields_survive_an_edit() {
     let yaml = object(&pod()).0.to_yaml().replace("name: app", "image: new\n    name: app");
-    let changed = quoin_gocompat::yaml::read(yaml.as_bytes()).unwrap().root;
+    let changed = quoin_yaml::read(yaml.as_bytes()).unwrap().root;
     let stored = replace(&pod(), &changed).unwrap();
     let (node, has_unknown_fields) = object(&stored);
     assert_eq!((node, has_unknown_fields), (changed, true));
@@ -78,7 +78,7 @@ fn errors_include_the_field_path() {
             ".spec.containers[0].resources.limits[cpu]: \"x\" is not a quantity like 500m or 2Gi",
         ),
     ] {
-        let changed = quoin_gocompat::yaml::read(yaml.replace(from, to).as_bytes()).unwrap().root;
+        let changed = quoin_yaml::read(yaml.replace(from, to).as_bytes()).unwrap().root;
         assert_eq!(replace(&pod(), &changed), Err(error.to_owned()));
     }
 }

@@ -5,12 +5,12 @@
 //! are typed as in JSON, so a number is not accepted as a string, and durations are nanoseconds.
 //! quoin-only keys also accept units, such as `72h` and `8GiB`.
 //!
-//! See `quoin_gocompat::yaml` for the parser.
+//! See `quoin_yaml` for the parser.
 
 use std::collections::BTreeMap;
 
-use quoin_gocompat::yaml::{YamlFile, YamlNode};
 use quoin_log::{LogRecord, record};
+use quoin_yaml::{YamlFile, YamlNode};
 
 use super::legacy;
 use super::settings::{Config, ROWS, SettingRow};
@@ -31,7 +31,7 @@ pub(super) enum FileError {
 
 /// Parses the bytes of a file.
 pub(super) fn parse(bytes: &[u8]) -> Result<YamlFile, FileError> {
-    quoin_gocompat::yaml::read(bytes)
+    quoin_yaml::read(bytes)
         .map_err(|reason| FileError::Logged(format!("error converting YAML to JSON: {reason}")))
 }
 

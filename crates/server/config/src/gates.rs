@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quoin_gocompat::parse_bool;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use super::value::{LoadValueError, Setting};
 

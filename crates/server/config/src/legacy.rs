@@ -4,8 +4,8 @@
 //! Each use logs a warning that names the replacement. If both names are set, the current one wins.
 
 use quoin_gocompat::parse_bool;
-use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{LogRecord, record};
+use quoin_yaml::YamlNode;
 
 use super::gates::Feature;
 use super::settings::{Config, row};

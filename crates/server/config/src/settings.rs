@@ -14,8 +14,8 @@
 
 use std::collections::BTreeSet;
 
-use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{GoDuration, Url, parse_size};
+use quoin_yaml::YamlNode;
 
 use super::gates::FeatureGates;
 use super::value::{ClusterState, Hosts, LoadValueError, Origins, Setting};

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
+use quoin_yaml::YamlNode;
 
 /// An error from loading a value from the configuration file.
 #[derive(Debug, PartialEq, Eq)]

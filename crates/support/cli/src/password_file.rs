@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use quoin_gocompat::yaml::YamlText;
 use quoin_gocompat::{read_file, system_error};
+use quoin_yaml::YamlText;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 

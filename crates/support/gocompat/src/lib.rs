@@ -8,7 +8,7 @@
 //! - Formatting accepts arbitrary bytes and never panics.
 //!
 //! Where to look:
-//! - `yaml::events`, `json_reader` and `url` parse input within limits, and `quote` escapes output.
+//! - `json_reader` and `url` parse input within limits, and `quote` escapes output.
 
 mod duration;
 mod edit_distance;
@@ -25,7 +25,6 @@ mod size;
 mod system;
 mod timestamp;
 mod url;
-pub mod yaml;
 
 pub use duration::GoDuration;
 pub use edit_distance::{SwapCost, edit_distance};

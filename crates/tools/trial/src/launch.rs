@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quoin_gocompat::read_file;
-use quoin_gocompat::yaml::{self, YamlNode};
+use quoin_yaml::{self as yaml, YamlNode};
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The field of a container that sets variables without naming them.

@@ -3,7 +3,7 @@
 //! The loader's tree lacks later documents and all but the last of duplicate keys, so this module
 //! reads the parser's events.
 
-use quoin_gocompat::yaml::{YamlEvent, YamlEventKind, YamlEvents};
+use quoin_yaml::{YamlEvent, YamlEventKind, YamlEvents};
 
 use super::outline::decode;
 

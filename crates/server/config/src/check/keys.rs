@@ -1,7 +1,7 @@
 //! Loads a configuration file entry by entry, and reports every problem with its line.
 
 use quoin_gocompat::quote;
-use quoin_gocompat::yaml::{self, YamlNode};
+use quoin_yaml::{self as yaml, YamlNode};
 
 use super::outline::Outline;
 use super::problem::{ConfigProblem, Findings, Place};

@@ -1,11 +1,11 @@
 //! The keys of a YAML file as they are written, with their lines.
 //!
-//! The tree from `quoin_gocompat::yaml` has neither positions nor duplicates, so this module reads
+//! The tree from `quoin_yaml` has neither positions nor duplicates, so this module reads
 //! the parser's events a second time. It never determines a value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoin_gocompat::yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents, YamlText};
+use quoin_yaml::{YamlError, YamlEvent, YamlEventKind, YamlEvents, YamlText};
 
 use crate::file::fold;
 

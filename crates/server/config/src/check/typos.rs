@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use quoin_gocompat::quote;
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 
 use super::assignments::Assignment;
 use super::outline::Outline;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use quoin_gocompat::GoDuration;
-use quoin_gocompat::yaml::{YamlFile, YamlNode};
+use quoin_yaml::{YamlFile, YamlNode};
 
 use crate::file::{self, FileError, block, fold};
 use crate::legacy::{self, LegacyFlag};

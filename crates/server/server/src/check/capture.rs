@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quoin_config::{ConfigCheck, ConfigProblem, ProblemSeverity};
-use quoin_gocompat::yaml::YamlNode;
 use quoin_log::{self as log, Level, LineFormat, LogClock, Logger};
+use quoin_yaml::YamlNode;
 
 /// A placeholder for the files that auto TLS would write. No file has this path.
 pub(super) const GENERATED: &str = "/dev/null/generated";

@@ -1,8 +1,8 @@
 //! Parses YAML into a tree that keeps line numbers, duplicate keys and the spelling of scalars.
 //!
-//! `gocompat::yaml::read` discards all three, as etcd does: it would read the user `007` as `7`.
+//! `quoin_yaml::read` discards all three, as etcd does: it would read the user `007` as `7`.
 
-use quoin_gocompat::yaml::{YamlEvent, YamlEventKind, YamlEvents, YamlText};
+use quoin_yaml::{YamlEvent, YamlEventKind, YamlEvents, YamlText};
 
 /// An error in a file, with its 1-based line.
 #[derive(Debug, PartialEq, Eq)]

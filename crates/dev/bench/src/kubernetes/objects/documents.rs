@@ -1,6 +1,6 @@
 //! Builds pods, leases and events as the API server stores them, with placeholders.
 
-use quoin_gocompat::yaml::YamlNode;
+use quoin_yaml::YamlNode;
 use serde_json::{Value, json};
 
 use super::managed_fields::entry;

@@ -7,9 +7,9 @@ use quoin_api::mvccpb::KeyValue;
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::{Flag, FlagValues};
 use quoin_cli::output;
-use quoin_gocompat::yaml::YamlNode;
 use quoin_gocompat::{one_line, quote};
 use quoin_kubernetes::{DecodedValue, open_compressed};
+use quoin_yaml::YamlNode;
 
 pub(super) const FLAG: Flag =
     Flag::text("output", "decode values, including Kubernetes objects, as yaml or json")

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::yaml::YamlNode;
-use crate::yaml::events::{DEPTH_MAX, VALUES_MAX};
-use crate::yaml::read::scalar::float_text;
-use crate::{JsonLimits, JsonReader, json_string};
+use crate::YamlNode;
+use crate::events::{DEPTH_MAX, VALUES_MAX};
+use crate::read::scalar::float_text;
+use quoin_gocompat::{JsonLimits, JsonReader, json_string};
 
 const LIMITS: JsonLimits = JsonLimits { depth: DEPTH_MAX, values: VALUES_MAX };
 
@@ -156,7 +156,7 @@ mod tests {
         let json = r#"{"a":[15.655466379538385,1.0,1e3,123456789012345678901234567890],"b":1}"#;
         let old = YamlNode::from_json(json.as_bytes()).unwrap();
         let yaml = old.to_yaml().replace("b: 1", "b: 2");
-        let new = crate::yaml::read(yaml.as_bytes()).unwrap().root.with_digits_of(&old);
+        let new = crate::read(yaml.as_bytes()).unwrap().root.with_digits_of(&old);
         assert_eq!(new.to_json(), json.replace(r#""b":1"#, r#""b":2"#));
     }
 }

@@ -4,7 +4,7 @@
 //! of a later line is rejected, because this scanner would skip the mark while etcd's reads it as a
 //! character. The scanner also needs a final newline after some constructs.
 
-use crate::yaml::encoding::{BOM, LINE_BREAKS, YamlText};
+use crate::encoding::{BOM, LINE_BREAKS, YamlText};
 
 /// Decodes UTF-8 or UTF-16 and strips the byte order mark.
 ///

@@ -17,8 +17,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::scalar::{RawScalar, YamlScalar};
-use crate::yaml::events::{DEPTH_MAX, VALUES_MAX};
-use crate::yaml::{YamlEvent, YamlEventKind, YamlEvents, YamlNode};
+use crate::events::{DEPTH_MAX, VALUES_MAX};
+use crate::{YamlEvent, YamlEventKind, YamlEvents, YamlNode};
 
 /// Maximum nesting depth after aliases are expanded. Each alias and merge counts as a level.
 const EXPANDED_DEPTH_MAX: usize = 2 * DEPTH_MAX;

@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
-use crate::yaml::YamlNode;
-use crate::yaml::read::scalar::is_plain_text;
+use crate::YamlNode;
+use crate::read::scalar::is_plain_text;
 
 impl YamlNode {
     /// Encodes the value as a YAML document with a trailing newline.
@@ -153,7 +153,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::yaml::read;
+    use crate::read;
 
     #[test]
     fn output_matches_kubectl_style() {
