@@ -37,10 +37,9 @@ fn nested(depth: usize) -> String {
 }
 
 /// The limits that every reader of YAML has.
-const YAML: [Shape; 3] = [
-    (nested, 100, "exceeded max depth"),
-    (|count| numbered(count, "%TAG !a#! b\n") + "---\na: b\n", 64, "%TAG directives"),
-    (|bytes| format!("%TAG ! {}\n---\na: b\n", "b".repeat(bytes - 7)), 128, "%TAG directives"),
+const YAML: [Shape; 2] = [
+    (nested, 100, "too complex"),
+    (|bytes| format!("%TAG ! {}\n---\na: b\n", "b".repeat(bytes - 6)), 1024, "directive exceeds"),
 ];
 
 /// Checks one parser. `parse` returns its output and its CPU seconds.
@@ -107,11 +106,11 @@ fn configuration_file_is_bounded() {
     check_command(
         command,
         &[
-            (|count| format!("a: [{}]", "0,".repeat(count - 3)), 400_000, "keys and values"),
+            (|count| format!("a: [{}]", "0,".repeat(count - 3)), 400_000, "too complex"),
             (
                 |count| format!("a: &a {}\nb: [{}]", "x".repeat(MIB / 16), "*a,".repeat(count)),
-                256,
-                "aliasing",
+                254,
+                "too complex",
             ),
         ],
     );

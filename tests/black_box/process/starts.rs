@@ -32,6 +32,8 @@ struct Start {
     descriptors: Option<u32>,
     end: StartupResult,
     expected_log: &'static [&'static str],
+    /// What quoin logs instead, if it has its own wording.
+    own_log: Option<&'static str>,
 }
 
 const DEFAULT_CASE: Start = Start {
@@ -41,6 +43,7 @@ const DEFAULT_CASE: Start = Start {
     descriptors: None,
     end: Serves,
     expected_log: &[],
+    own_log: None,
 };
 
 const fn with(
@@ -269,36 +272,36 @@ fn odd() -> Vec<Start> {
 /// Configuration files that fail startup, with messages that show how they were parsed.
 fn files() -> Vec<Start> {
     macro_rules! file {
-        ($text:expr, $($said:expr),+) => {
+        ($text:expr, $said:expr, $own:expr) => {
             Start {
                 flags: &["--config-file=DIR/c.yml"],
                 prepare: |dir| write_file(&dir.join("c.yml"), $text),
                 end: Code(1),
-                expected_log: &[$($said),+],
+                expected_log: &[$said],
+                own_log: Some($own),
                 ..DEFAULT_CASE
             }
         };
     }
-    const URLS: &str = "unexpected error setting up listen-client-urls: URL scheme must be http, \
-                        https, unix, or unixs: x";
+    const URLS: &str = "listen-client-urls: URL scheme must be http, https, unix, or unixs: x";
+    const TIMEOUTS: &str = "[8ms] should be at least as 5 times as --heartbeat-interval[3ms]";
     vec![
-        file!("\u{feff}name: a\nlisten-client-urls: x\n", URLS),
-        file!("base: &b {pre-vote: off}\n<<: *b\nlisten-client-urls: x\n", URLS),
-        file!("quota-backend-bytes: 8_589_934_592\nlisten-client-urls: x\n", URLS),
-        file!("Listen-Client-URLs: x\n", URLS),
-        file!("listen-client-urls: x\n---\nname: [\n", URLS),
-        file!("election-timeout: 010\nheartbeat-interval: 0x3\n", "--election-timeout[8ms]", "3ms"),
-        // Go 1.26 prints the names of the structs before the field's, and Go 1.27 does not.
-        file!("name: no\n", "cannot unmarshal bool into", ".name of type string"),
-        file!("name: 0x10\n", "cannot unmarshal number into"),
-        file!("pre-vote: \"yes\"\n", "cannot unmarshal string into", "of type bool"),
-        file!("snapshot-count: -0.0\n", "cannot unmarshal number -0 into"),
-        file!("name: a\n  b: c\n", "yaml: line 2: mapping values are not allowed in this context"),
-        file!("a: &x [*x]\n", "yaml: anchor 'x' value contains itself"),
-        file!("a: *x\n", "yaml: unknown anchor 'x' referenced"),
-        file!("<<: 1\n", "yaml: map merge requires map or sequence of maps as the value"),
-        file!("\tname: a\n", "yaml: found character that cannot start any token"),
-        file!("- name\n", "cannot unmarshal array into Go value of type embed.configYAML"),
+        file!("\u{feff}name: a\nlisten-client-urls: x\n", URLS, URLS),
+        file!("base: &b {pre-vote: off}\n<<: *b\nlisten-client-urls: x\n", URLS, URLS),
+        file!("quota-backend-bytes: 8_589_934_592\nlisten-client-urls: x\n", URLS, URLS),
+        file!("Listen-Client-URLs: x\n", URLS, URLS),
+        file!("listen-client-urls: x\n---\nname: [\n", URLS, URLS),
+        file!("election-timeout: 010\nheartbeat-interval: 0x3\n", TIMEOUTS, TIMEOUTS),
+        file!("name: no\n", "cannot unmarshal bool into", "c.yml:1: name is a boolean"),
+        file!("name: 0x10\n", "cannot unmarshal number into", "c.yml:1: name is a number"),
+        file!("pre-vote: \"yes\"\n", "cannot unmarshal string", "c.yml:1: pre-vote is a string"),
+        file!("snapshot-count: -0.0\n", "unmarshal number -0", "snapshot-count is a number"),
+        file!("name: a\n  b: c\n", "line 2: mapping values are not", "c.yml:2: invalid YAML"),
+        file!("a: &x [*x]\n", "anchor 'x' value contains itself", "c.yml:1: invalid YAML"),
+        file!("a: *x\n", "unknown anchor 'x' referenced", "c.yml:1: invalid YAML"),
+        file!("<<: 1\n", "map merge requires map", "c.yml:1: invalid YAML: `<<` needs a mapping"),
+        file!("a:\n\tb: c\n", "cannot start any token", "indent line 2 with spaces"),
+        file!("- name\n", "cannot unmarshal array", "c.yml:1: expected lines of the form"),
         Start {
             flags: &["--config-file=DIR/none.yml"],
             end: Code(1),
@@ -368,8 +371,9 @@ fn check(starts: &[Start]) {
     for (number, start) in starts.iter().enumerate() {
         for (whose, program) in &all {
             let (end, log) = outcome(program, start);
-            let missing: Vec<_> =
-                start.expected_log.iter().filter(|text| !log.contains(**text)).collect();
+            let has_own = *whose == "quoin" && start.own_log.is_some();
+            let expected = if has_own { start.own_log.as_slice() } else { start.expected_log };
+            let missing: Vec<_> = expected.iter().filter(|text| !log.contains(**text)).collect();
             if end != start.end || !missing.is_empty() {
                 let flags = start.flags;
                 wrong.push(format!(
@@ -399,7 +403,7 @@ fn conflicting_settings_are_rejected() {
     check(&conflicting());
 }
 
-/// See `crates/server/config/src/yaml/tests.rs` for the YAML dialect.
+/// See `crates/support/yaml/src/read/tests.rs` for the YAML dialect.
 #[test]
 fn config_files_are_parsed_like_etcd() {
     check(&files());

@@ -315,7 +315,7 @@ fn restores_and_recovery_follow_the_configuration_file() {
         (generated.as_str(), "", "relative to the member's working directory"),
         (&config, " --data-dir @other", "needs --wal-dir"),
         ("datadir: /var/empty", "", "did you mean \"data-dir\""),
-        ("name: [", "", "error converting YAML"),
+        ("name: [", "", "other.yaml:1: invalid YAML"),
         ("data-dir: @other\ndiscovery-srv: example.invalid", "", "pass --initial-cluster"),
         (&format!("{other}initial-cluster: b=http://h:1"), "", "has no member \"a\""),
         (

@@ -387,28 +387,6 @@ fn check(response: &Response, wanted: &[u16]) -> Result<(), Error> {
 
 /// Parses the JSON body of a response.
 fn read<T: for<'a> serde::Deserialize<'a>>(response: &Response) -> Result<T, Error> {
-    serde_json::from_slice(&response.body).map_err(|error| json_error(&response.body, &error))
-}
-
-/// Converts a JSON parse error to Go's message, for the bodies that servers without the v2 API
-/// typically return.
-fn json_error(body: &[u8], error: &serde_json::Error) -> Error {
-    let Some(start) = body.iter().position(|byte| !byte.is_ascii_whitespace()) else {
-        return Error::Text("unexpected end of JSON input".to_owned());
-    };
-    let first = body[start];
-    if !first.is_ascii_digit() && !b"{[\"-tfn".contains(&first) {
-        let first = char::from(first);
-        let place = "looking for beginning of value";
-        return Error::Text(format!("invalid character {first:?} {place}"));
-    }
-    // A body such as "404 page not found" starts with a valid JSON number.
-    let text = String::from_utf8_lossy(&body[start..]);
-    let rest = text.trim_start_matches(|c: char| c.is_ascii_digit()).trim_start();
-    match rest.chars().next() {
-        Some(next) if first.is_ascii_digit() => {
-            Error::Text(format!("invalid character {next:?} after top-level value"))
-        }
-        _ => Error::Text(error.to_string()),
-    }
+    serde_json::from_slice(&response.body)
+        .map_err(|error| Error::Text(format!("the response is not from the v2 API: {error}")))
 }

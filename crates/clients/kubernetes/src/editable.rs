@@ -60,8 +60,8 @@ impl Editable {
 
         let old = &*decompress(old, PLAIN_BYTES_MAX).map_err(|error| error.to_string())?;
         let value = if self.is_object {
-            let file = quoin_yaml::read(&edited)?;
-            if file.has_more_documents {
+            let file = quoin_yaml::read(&edited).map_err(|error| error.to_string())?;
+            if file.ignored_line.is_some() {
                 return Err("the text has more than one document".to_owned());
             }
             replace(old, &file.root)?
@@ -110,7 +110,11 @@ mod tests {
         check(object, str::to_owned, Ok(None));
         check(object, |text| text.replace("a: x", "a:  'x' # same"), Ok(None));
         check(object, |text| text.replace("a: x", "a: z"), Ok(Some(changed)));
-        check(object, |text| format!("{text}---\n"), Err("the text has more than one document"));
+        check(
+            object,
+            |text| format!("{text}---\na: b"),
+            Err("the text has more than one document"),
+        );
         check(object, |_| "- 1\n".to_owned(), Err("expected an object, found array"));
     }
 }

@@ -8,7 +8,7 @@
 mod arguments;
 mod assignments;
 mod keys;
-mod outline;
+pub(crate) mod outline;
 mod problem;
 mod spelling;
 #[cfg(test)]

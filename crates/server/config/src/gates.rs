@@ -170,7 +170,6 @@ impl fmt::Display for FeatureGates {
 
 impl Setting for FeatureGates {
     const GO_TYPE: &'static str = "string";
-    const IS_INDIRECT: bool = true;
 
     /// Merges into the gates that are already set, so the flag can be repeated.
     fn set(&mut self, text: &str) -> Result<(), String> {
@@ -188,7 +187,7 @@ impl Setting for FeatureGates {
     fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         match node {
             YamlNode::Text(text) => self.set(text).map_err(LoadValueError::Value),
-            other => Err(LoadValueError::Type(other.type_name().to_owned())),
+            _ => Err(LoadValueError::Type),
         }
     }
 

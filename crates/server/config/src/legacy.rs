@@ -183,7 +183,7 @@ impl LegacyFlag {
             }
             Gate(_) | Debug => match node {
                 YamlNode::Bool(on) => self.switch(config, *on),
-                other => return Err(LoadValueError::Type(other.type_name().to_owned())),
+                _ => return Err(LoadValueError::Type),
             },
             Ignored { .. } => {}
             IgnoredIf(accepted) => match node {
@@ -192,7 +192,7 @@ impl LegacyFlag {
                 }
                 // etcd's YAML parser reads an unquoted `off` as a boolean.
                 YamlNode::Bool(false) if accepted.contains(&"off") => {}
-                other => return Err(LoadValueError::Type(other.type_name().to_owned())),
+                _ => return Err(LoadValueError::Type),
             },
         }
         Ok(self.note())

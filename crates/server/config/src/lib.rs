@@ -52,6 +52,7 @@ use std::path::Path;
 use quoin_gocompat::{GoDuration, quote, system_error};
 use quoin_log::{LogRecord, LogSettings, record};
 
+use self::check::outline::Outline;
 use self::env::EnvError;
 use self::file::FileError;
 use self::flags::{PartialConfig, ScanError};
@@ -142,22 +143,13 @@ impl Config {
 
         let read = read_file(Path::new(&path)).map_err(|error| {
             let failed = if error.kind() == io::ErrorKind::IsADirectory { "read" } else { "open" };
-            FileError::Logged(format!("{failed} {path}: {}", system_error(&error)))
+            format!("{failed} {path}: {}", system_error(&error))
         });
         let mut config = Self::default();
-        let loaded = read.and_then(|bytes| {
-            let file = file::parse(&bytes)?;
-            let root = file.root.clone();
-            let (unknown, keys) = file::load(&mut config, file)?;
-            notes.early.extend(unknown);
-            Ok((keys, check::typos::in_file(&config, &path, &root, &bytes)))
-        });
+        let loaded = read.and_then(|bytes| load_file(&mut config, &path, &bytes, &mut notes));
         let (keys, data_typos) = match loaded {
             Ok(loaded) => loaded,
-            Err(FileError::Plain(text)) => return Err(EarlyExit::new(1, "", &text)),
-            Err(FileError::Logged(reason)) => {
-                return Err(invalid_config(args, notes, None, &reason));
-            }
+            Err(reason) => return Err(invalid_config(args, notes, None, &reason)),
         };
         config.apply_file_defaults();
 
@@ -171,6 +163,30 @@ impl Config {
         }
         Ok(ParsedConfig { ignored, ..finish(config, args, notes, source)? })
     }
+}
+
+/// Loads `bytes`, which were read from `path`. Returns the top-level keys, and the typos that would
+/// misplace the data.
+fn load_file(
+    config: &mut Config,
+    path: &str,
+    bytes: &[u8],
+    notes: &mut ConfigLogRecords,
+) -> Result<(Vec<String>, Vec<ConfigProblem>), String> {
+    let file = quoin_yaml::read(bytes)
+        .map_err(|error| format!("{path}:{}: invalid YAML: {}", error.line, error.problem))?;
+    let (warnings, keys) =
+        file::load(config, &file.root).map_err(|FileError { key, message }| {
+            format!("{path}:{}: {message}", Outline::of(&file).line(&key).unwrap_or(1))
+        })?;
+
+    if file.ignored_line.is_some() {
+        notes
+            .early
+            .push(record!(Warn, "only the first document of the configuration file is read"));
+    }
+    notes.early.extend(warnings);
+    Ok((keys, check::typos::in_file(config, path, &file)))
 }
 
 /// The origin of a configuration: flags and environment, or a file.

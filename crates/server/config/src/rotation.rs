@@ -1,93 +1,41 @@
-//! Parses `--log-rotation-config-json`. The fields are those of etcd's log rotation library, and
-//! error messages match those of Go's JSON decoder.
+//! Parses `--log-rotation-config-json`. The fields are those of etcd's log rotation library.
 
-use std::collections::BTreeMap;
-
-use quoin_gocompat::{JsonLimits, JsonReader};
 use quoin_log::Rotation;
+use serde::Deserialize;
+use serde_json::Map;
 
 /// The maximum file size if `maxsize` is unset, and the unit of `maxsize`.
 const DEFAULT_MEGABYTES: u64 = 100;
 const MEGABYTE: u64 = 1 << 20;
-/// Well above what a valid value needs.
-const LIMITS: JsonLimits = JsonLimits { depth: 16, values: 1_000 };
 
-/// The JSON type of a field.
-#[derive(Clone, Copy)]
-enum Kind {
-    Int,
-    Bool,
-    Text,
+#[derive(Deserialize)]
+struct RotationFields {
+    maxsize: Option<i64>,
+    maxage: Option<i64>,
+    maxbackups: Option<i64>,
+    localtime: Option<bool>,
+    compress: Option<bool>,
 }
-
-const FIELDS: [(&str, Kind); 6] = [
-    ("filename", Kind::Text),
-    ("maxsize", Kind::Int),
-    ("maxage", Kind::Int),
-    ("maxbackups", Kind::Int),
-    ("localtime", Kind::Bool),
-    ("compress", Kind::Bool),
-];
 
 /// Parses the flag's value.
 ///
 /// # Errors
-/// Returns etcd's error message if the value is invalid.
+/// Fails if the value is not JSON, or a field has the wrong type.
 pub(crate) fn parse(text: &str) -> Result<Rotation, String> {
-    let mut reader = JsonReader::new(text.as_bytes(), LIMITS)
-        .map_err(|reason| format!("improperly formatted log rotation config: {reason}"))?;
-    let invalid =
-        |reason: String| format!("invalid log rotation config: json: cannot unmarshal {reason}");
-    match reader.type_name() {
-        "object" | "null" => reader.token(),
-        kind => {
-            return Err(invalid(format!("{kind} into Go value of type embed.logRotationConfig")));
-        }
-    };
+    // Go ignores the case of field names, and no value is a string.
+    let object = serde_json::from_str::<Option<Map<_, _>>>(&text.to_ascii_lowercase());
+    let fields =
+        object.and_then(|object| serde_json::from_value(object.unwrap_or_default().into()));
+    let RotationFields { maxsize, maxage, maxbackups, localtime, compress } =
+        fields.map_err(|error| format!("invalid log rotation config: {error}"))?;
 
-    let mut values = BTreeMap::new();
-    while let Some(name) = reader.field() {
-        let found = reader.type_name();
-        let value = String::from_utf8_lossy(reader.skip());
-        // Go matches field names case-insensitively.
-        let known = FIELDS.iter().find(|(field, _)| name.eq_ignore_ascii_case(field));
-        let Some((field, kind)) = known else { continue };
-        if value == "null" {
-            continue;
-        }
-
-        let read = match kind {
-            Kind::Int => value.parse::<i64>().ok(),
-            Kind::Bool => value.parse::<bool>().ok().map(i64::from),
-            Kind::Text => value.starts_with('"').then_some(0),
-        };
-        let read = read.ok_or_else(|| {
-            let wanted = match kind {
-                Kind::Int => "int",
-                Kind::Bool => "bool",
-                Kind::Text => "string",
-            };
-            let is_number = matches!(kind, Kind::Int) && found == "number";
-            let number = if is_number { format!(" {value}") } else { String::new() };
-            invalid(format!(
-                "{found}{number} into Go struct field logRotationConfig.Logger.{field} of type \
-                 {wanted}"
-            ))
-        })?;
-        values.insert(*field, read);
-    }
-
-    let value = |field: &str| values.get(field).copied().unwrap_or(0);
-    let megabytes = match u64::try_from(value("maxsize")) {
-        Ok(megabytes @ 1..) => megabytes,
-        _ => DEFAULT_MEGABYTES,
-    };
+    let positive = |number: Option<i64>| u64::try_from(number?).ok().filter(|it| *it > 0);
     Ok(Rotation {
-        max_bytes: megabytes.saturating_mul(MEGABYTE),
-        max_age_days: u32::try_from(value("maxage").max(0)).unwrap_or(u32::MAX),
-        max_backups: usize::try_from(value("maxbackups")).unwrap_or(0),
-        uses_local_time: value("localtime") != 0,
-        compresses: value("compress") != 0,
+        max_bytes: positive(maxsize).unwrap_or(DEFAULT_MEGABYTES).saturating_mul(MEGABYTE),
+        max_age_days: positive(maxage).unwrap_or(0).try_into().unwrap_or(u32::MAX),
+        max_backups: positive(maxbackups).unwrap_or(0).try_into().unwrap_or(usize::MAX),
+        uses_local_time: localtime == Some(true),
+        compresses: compress == Some(true),
     })
 }
 
@@ -111,28 +59,19 @@ mod tests {
         assert_eq!(parse(r#"{"maxsize":-1,"maxage":-1}"#).unwrap().max_bytes, 100 << 20);
     }
 
-    /// The expected messages were captured from etcd 3.7.1.
     #[test]
-    fn error_messages_match_etcd() {
-        let formed = "improperly formatted log rotation config: ";
-        let typed = "invalid log rotation config: json: cannot unmarshal ";
-        let field = "into Go struct field logRotationConfig.Logger.";
-        for (text, expected) in [
-            ("", format!("{formed}unexpected end of JSON input")),
-            ("{", format!("{formed}unexpected end of JSON input")),
-            (r#"{"a":1} x"#, format!("{formed}invalid character 'x' after top-level value")),
-            ("[]", format!("{typed}array into Go value of type embed.logRotationConfig")),
-            (r#"{"maxsize":"x"}"#, format!("{typed}string {field}maxsize of type int")),
-            (r#"{"maxsize":true}"#, format!("{typed}bool {field}maxsize of type int")),
-            (r#"{"maxsize":1.5}"#, format!("{typed}number 1.5 {field}maxsize of type int")),
-            (
-                r#"{"maxsize":99999999999999999999}"#,
-                format!("{typed}number 99999999999999999999 {field}maxsize of type int"),
-            ),
-            (r#"{"filename":3}"#, format!("{typed}number {field}filename of type string")),
-            (r#"{"compress":1}"#, format!("{typed}number {field}compress of type bool")),
+    fn malformed_values_are_rejected() {
+        for text in [
+            "",
+            "{",
+            "{} x",
+            "[1,2,3,true,true]",
+            r#"{"maxsize":"x"}"#,
+            r#"{"maxsize":1.5}"#,
+            r#"{"compress":1}"#,
         ] {
-            assert_eq!(parse(text), Err(expected), "{text}");
+            let error = parse(text).unwrap_err();
+            assert!(error.starts_with("invalid log rotation config: "), "{text}: {error}");
         }
     }
 }

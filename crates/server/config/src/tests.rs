@@ -511,7 +511,7 @@ fn invalid_logging_configuration_exits_with_code_1() {
     );
     assert_invalid(
         &["--enable-log-rotation", "--log-outputs=a", "--log-rotation-config-json={"],
-        "improperly formatted log rotation config: unexpected end of JSON input",
+        "invalid log rotation config: EOF while parsing an object at line 1 column 1",
     );
     assert_invalid(
         &["--log-outputs=systemd/journal,a"],
@@ -754,103 +754,54 @@ fn etcd_sample_file_is_accepted() {
 }
 
 #[test]
-fn type_mismatch_in_file_exits_with_code_1_and_names_the_field() {
-    let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
-    for (text, found, field, go_type) in [
-        ("election-timeout: \"300ms\"", "string", "Config.election-timeout", "uint"),
-        ("election-timeout: -3", "number -3", "Config.election-timeout", "uint"),
-        ("election-timeout: 3.5", "number 3.5", "Config.election-timeout", "uint"),
-        (
-            "grpc-keepalive-interval: 2h",
-            "string",
-            "Config.grpc-keepalive-interval",
-            "time.Duration",
-        ),
-        (
-            "max-concurrent-streams: 4294967296",
-            "number 4294967296",
-            "Config.max-concurrent-streams",
-            "uint32",
-        ),
-        ("snapshot-count: x", "string", "Config.snapshot-count", "uint64"),
-        ("quota-backend-bytes: x", "string", "Config.quota-backend-bytes", "int64"),
-        ("max-learners: x", "string", "Config.max-learners", "int"),
-        ("pre-vote: 3", "number", "Config.pre-vote", "bool"),
-        ("pre-vote: \"maybe\"", "string", "Config.pre-vote", "bool"),
-        ("name: 12", "number", "Config.name", "string"),
-        ("name: [a]", "array", "Config.name", "string"),
-        ("Name: {a: b}", "object", "Config.name", "string"),
-        ("initial-cluster-token: true", "bool", "Config.initial-cluster-token", "string"),
-        ("log-outputs: stdout", "string", "Config.log-outputs", "[]string"),
-        (
-            "listen-peer-urls: [http://127.0.0.1:1]",
-            "array",
-            "configJSON.listen-peer-urls",
-            "string",
-        ),
-        (
-            "client-transport-security: foo",
-            "string",
-            "configJSON.client-transport-security",
-            "embed.securityConfig",
-        ),
+fn wrong_value_in_file_exits_with_code_1_and_names_the_line() {
+    for (text, message) in [
+        ("election-timeout: \"300ms\"", "election-timeout is a string, but must be a whole number"),
+        ("election-timeout: -3", "election-timeout is a number, but must be a whole number"),
+        ("election-timeout: 3.5", "election-timeout is a number, but must be a whole number"),
+        ("grpc-keepalive-interval: 2h", "a number of nanoseconds; write 7200000000000"),
+        ("max-concurrent-streams: 4294967296", "is a number, but must be a whole number in range"),
+        ("snapshot-count: -0.0", "snapshot-count is a number, but must be a whole number in range"),
+        ("quota-backend-bytes: 1e21", "quota-backend-bytes is a number, but must be"),
+        ("max-learners: x", "max-learners is a string, but must be a whole number"),
+        ("pre-vote: 3", "pre-vote is a number, but must be true or false"),
+        ("pre-vote: \"yes\"", "pre-vote is a string, but must be true or false"),
+        ("name: 0x10", "name is a number, but must be a string; put it in quotes"),
+        ("name: no", "name is a boolean, but must be a string; put it in quotes"),
+        ("Name: {a: b}", "name is a mapping, but must be a string"),
+        ("log-outputs: stdout", "log-outputs is a string, but must be a list"),
+        ("log-outputs: [1]", "every item of log-outputs must be a string"),
+        ("listen-peer-urls: [http://127.0.0.1:1]", "is a list, but must be one string"),
+        ("listen-peer-urls: foo", "listen-peer-urls: URL scheme must be http"),
+        ("client-transport-security: foo", "must have indented keys below it, but is a string"),
+        ("peer-transport-security:", "must have indented keys below it, but is empty"),
+        ("socket-options: {reuse-port: 4}", "socket-options.reuse-port is a number, but must be"),
+        ("discovery-config: {client: {endpoints: a}}", "client.endpoints is a string, but must be"),
+        ("initial-cluster-state: foo", "initial-cluster-state: must be \"new\" or \"existing\""),
+        ("feature-gates: foo=true", "unrecognized feature gate: foo"),
+        ("debug: 3", "debug cannot be a number"),
+        ("name: a: b", "invalid YAML: "),
     ] {
-        assert_invalid_file(
-            text,
-            &format!("{json}{found} into Go struct field configYAML.{field} of type {go_type}"),
-        );
-    }
-    for (text, rest) in [
-        (
-            "client-transport-security: {cert-file: 3}",
-            "number into Go struct field \
-             securityConfig.configJSON.client-transport-security.cert-file of type string",
-        ),
-        (
-            "socket-options: {reuse-port: 4}",
-            "number into Go struct field SocketOpts.Config.socket-options.reuse-port of type bool",
-        ),
-        (
-            "discovery-config: {token: t, client: {endpoints: a}}",
-            "string into Go struct field ConfigSpec.Config.discovery-config.client.endpoints of \
-             type []string",
-        ),
-        (
-            "log-outputs: [1]",
-            "number into Go struct field configYAML.Config.log-outputs of type string",
-        ),
-        ("hello", "string into Go value of type embed.configYAML"),
-        ("- a", "array into Go value of type embed.configYAML"),
-    ] {
-        assert_invalid_file(text, &format!("{json}{rest}"));
+        let text = format!("wal-dir: w\n{text}\n");
+        let exit = parse(&["--config-file=c.yml"], &[], Some(&text)).expect_err(&text);
+        let error = error_of(&exit).unwrap_or_default();
+        assert!(error.starts_with("c.yml:2: ") && error.contains(message), "{text}{error}");
+        assert_eq!(exit.code, 1);
     }
 }
 
 #[test]
-fn invalid_file_value_exits_with_code_1() {
-    assert_invalid_file("peer-transport-security:\n", "invalid peer-transport-security");
-    assert_invalid_file("initial-cluster-state: foo", "unexpected clusterState \"foo\"");
-    assert_invalid_file("feature-gates: foo=true", "unrecognized feature gate: foo");
+fn invalid_file_exits_with_code_1() {
+    for text in ["hello", "- a"] {
+        assert_invalid_file(text, &format!("c.yml:1: {}", file::NOT_A_MAPPING));
+    }
     assert_invalid_file("logger: foo", "unknown logger option \"foo\"");
     assert_invalid_file(
         "discovery-config: {token: t}",
         "both --discovery-token and --discovery-endpoints must be set",
     );
-    assert_invalid_file(
-        "name: a\n  b: c\n",
-        "error converting YAML to JSON: yaml: line 2: mapping values are not allowed in \
-         this context",
-    );
     let exit = parse(&["--config-file=c.yml"], &[], None).expect_err("there is no file");
     assert_eq!(error_of(&exit).as_deref(), Some("open c.yml: no such file or directory"));
-    let exit = parse(&["--config-file=c.yml"], &[], Some("listen-peer-urls: foo"))
-        .expect_err("foo is not a URL");
-    let text = "unexpected error setting up listen-peer-urls: URL scheme must be http, https, \
-        unix, or unixs: foo\n";
-    assert_eq!(
-        (exit.code, exit.stderr.as_str(), &exit.notes),
-        (1, text, &ConfigLogRecords::default())
-    );
 }
 
 #[test]
@@ -882,28 +833,6 @@ fn file_uses_etcd_yaml_dialect() {
         ..Config::default()
     };
     assert_eq!(given, expected);
-    let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
-    for (text, rest) in [
-        (
-            "pre-vote: \"yes\"",
-            "string into Go struct field configYAML.Config.pre-vote of type bool",
-        ),
-        ("name: no", "bool into Go struct field configYAML.Config.name of type string"),
-        (
-            "initial-cluster-token: 0x10",
-            "number into Go struct field configYAML.Config.initial-cluster-token of type string",
-        ),
-        (
-            "quota-backend-bytes: 1e21",
-            "number 1e+21 into Go struct field configYAML.Config.quota-backend-bytes of type int64",
-        ),
-        (
-            "snapshot-count: -0.0",
-            "number -0 into Go struct field configYAML.Config.snapshot-count of type uint64",
-        ),
-    ] {
-        assert_invalid_file(text, &format!("{json}{rest}"));
-    }
 }
 
 #[test]

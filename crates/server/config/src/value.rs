@@ -5,33 +5,27 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint, quote};
+use quoin_gocompat::{Base, GoDuration, Url, parse_bool, parse_int, parse_uint};
 use quoin_yaml::YamlNode;
 
 /// An error from loading a value from the configuration file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum LoadValueError {
-    /// The value has the wrong type. Holds the name of the actual type.
-    Type(String),
-    /// An element of a string list has the wrong type. Holds the name of the actual type.
-    Element(String),
+    /// The value has the wrong type.
+    Type,
+    /// An element of a string list has the wrong type.
+    Element,
     /// The value has the right type but is invalid.
     Value(String),
-    /// The value is a URL list that contains an invalid URL.
-    Urls(String),
 }
 
 /// A type that a setting's value can have.
 pub(super) trait Setting {
-    /// The name of the corresponding Go type, for error messages.
+    /// The name of the corresponding Go type, which selects the advice for a wrong value.
     const GO_TYPE: &'static str;
 
     /// Whether a flag of this type can be given without a value.
     const IS_BOOL: bool = false;
-
-    /// Whether etcd decodes this type through its `configJSON` struct rather than `Config`. The
-    /// struct name appears in error messages.
-    const IS_INDIRECT: bool = false;
 
     /// Parses the value of a flag or environment variable.
     fn set(&mut self, text: &str) -> Result<(), String>;
@@ -46,7 +40,7 @@ pub(super) trait Setting {
 fn load_text(node: &YamlNode) -> Result<&str, LoadValueError> {
     match node {
         YamlNode::Text(text) => Ok(text),
-        other => Err(LoadValueError::Type(other.type_name().to_owned())),
+        _ => Err(LoadValueError::Type),
     }
 }
 
@@ -54,12 +48,12 @@ fn load_text(node: &YamlNode) -> Result<&str, LoadValueError> {
 /// `before`, or becomes an empty string.
 fn load_texts(node: &YamlNode, before: &[&String]) -> Result<Vec<String>, LoadValueError> {
     let YamlNode::List(nodes) = node else {
-        return Err(LoadValueError::Type(node.type_name().to_owned()));
+        return Err(LoadValueError::Type);
     };
     let text = |(position, node): (usize, &YamlNode)| match node {
         YamlNode::Text(text) => Ok(text.clone()),
         YamlNode::Null => Ok(before.get(position).map(|text| (*text).clone()).unwrap_or_default()),
-        other => Err(LoadValueError::Element(other.type_name().to_owned())),
+        _ => Err(LoadValueError::Element),
     };
     nodes.iter().enumerate().map(text).collect()
 }
@@ -71,7 +65,7 @@ fn load_number<T: FromStr>(node: &YamlNode) -> Result<T, LoadValueError> {
         YamlNode::Number(digits) | YamlNode::Text(digits) => digits.parse().ok(),
         _ => None,
     };
-    fits.ok_or_else(|| LoadValueError::Type(node.number_name()))
+    fits.ok_or(LoadValueError::Type)
 }
 
 impl Setting for String {
@@ -105,7 +99,7 @@ impl Setting for bool {
         *self = match node {
             YamlNode::Bool(value) => *value,
             YamlNode::Text(text) if text == "true" || text == "false" => text == "true",
-            other => return Err(LoadValueError::Type(other.type_name().to_owned())),
+            _ => return Err(LoadValueError::Type),
         };
         Ok(())
     }
@@ -268,7 +262,6 @@ impl Setting for BTreeSet<String> {
 /// list.
 impl Setting for Vec<Url> {
     const GO_TYPE: &'static str = "string";
-    const IS_INDIRECT: bool = true;
 
     fn set(&mut self, text: &str) -> Result<(), String> {
         if !text.is_empty() {
@@ -281,7 +274,7 @@ impl Setting for Vec<Url> {
     fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
-            *self = Url::parse_list(text).map_err(LoadValueError::Urls)?;
+            *self = Url::parse_list(text).map_err(LoadValueError::Value)?;
         }
         Ok(())
     }
@@ -310,7 +303,6 @@ impl Hosts {
 
 impl Setting for Hosts {
     const GO_TYPE: &'static str = "string";
-    const IS_INDIRECT: bool = true;
 
     fn set(&mut self, text: &str) -> Result<(), String> {
         self.0.set(text)
@@ -346,7 +338,6 @@ impl Origins {
 
 impl Setting for Origins {
     const GO_TYPE: &'static str = "string";
-    const IS_INDIRECT: bool = true;
 
     fn set(&mut self, text: &str) -> Result<(), String> {
         *self = match text {
@@ -407,8 +398,7 @@ impl Setting for ClusterState {
     fn load(&mut self, node: &YamlNode) -> Result<(), LoadValueError> {
         let text = load_text(node)?;
         if !text.is_empty() {
-            let wrong =
-                || LoadValueError::Value(format!("unexpected clusterState {}", quote(text)));
+            let wrong = || LoadValueError::Value("must be \"new\" or \"existing\"".to_owned());
             *self = Self::parse(text).ok_or_else(wrong)?;
         }
         Ok(())

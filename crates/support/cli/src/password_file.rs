@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use quoin_gocompat::{read_file, system_error};
-use quoin_yaml::YamlText;
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
@@ -42,10 +41,9 @@ impl PasswordFile {
     }
 
     fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let YamlText { text, problem } = YamlText::decode(bytes);
-        if problem.is_some() || text.contains('\0') {
-            return Err("the file is not UTF-8 text".to_owned());
-        }
+        // UTF-16 without a byte order mark is valid UTF-8, with a NUL in every other byte.
+        let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
+        let text = text.ok_or("the file is not UTF-8 text")?;
 
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let lines = text.split(['\r', '\n']).map(str::trim_end);
@@ -69,12 +67,12 @@ mod tests {
         for text in [" p w", " p w \n", " p w\t\r\n\r\n", "\u{feff} p w\n\n", "\n p w"] {
             assert_eq!(only_line(text.as_bytes()).as_deref(), Ok(" p w"), "{text:?}");
         }
-        assert_eq!(only_line(b"\xff\xfep\0w\0\r\0\n\0").as_deref(), Ok("pw"));
     }
 
     #[test]
     fn other_files_are_rejected() {
-        let invalid: [&[u8]; 6] = [b"", b"\n", b"\xef\xbb\xbf\r\n", b"a\nb", b"p\0w\0", b"\xe4"];
+        let invalid: [&[u8]; 7] =
+            [b"\xff\xfep\0", b"", b"\n", b"\xef\xbb\xbf\r\n", b"a\nb", b"p\0w\0", b"\xe4"];
         for bytes in invalid {
             assert!(only_line(bytes).is_err(), "{bytes:?}");
         }

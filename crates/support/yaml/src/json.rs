@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::YamlNode;
-use crate::events::{DEPTH_MAX, VALUES_MAX};
-use crate::read::scalar::float_text;
 use quoin_gocompat::{JsonLimits, JsonReader, json_string};
+
+use crate::node::float_text;
+use crate::{DEPTH_MAX, VALUES_MAX, YamlNode};
 
 const LIMITS: JsonLimits = JsonLimits { depth: DEPTH_MAX, values: VALUES_MAX };
 

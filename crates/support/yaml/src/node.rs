@@ -31,15 +31,14 @@ impl YamlNode {
             Self::Map(_) => "object",
         }
     }
+}
 
-    /// Like `type_name`, but includes the value of a number. Used in errors about a number of the
-    /// wrong type or range.
-    pub fn number_name(&self) -> String {
-        match self {
-            Self::Number(digits) => format!("number {digits}"),
-            Self::Null | Self::Bool(_) | Self::Text(_) | Self::List(_) | Self::Map(_) => {
-                self.type_name().to_owned()
-            }
-        }
+/// Formats a float like Go's JSON encoder, which writes a whole number without a fraction.
+pub(crate) fn float_text(value: f64) -> String {
+    let size = value.abs();
+    if size == 0.0 || (1e-6..1e21).contains(&size) {
+        return value.to_string();
     }
+    let text = format!("{value:e}");
+    if text.contains("e-") { text } else { text.replace('e', "e+") }
 }

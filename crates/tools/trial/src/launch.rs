@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quoin_gocompat::read_file;
-use quoin_yaml::{self as yaml, YamlNode};
+use quoin_yaml::YamlNode;
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The field of a container that sets variables without naming them.
@@ -49,7 +49,8 @@ impl Launch {
 
     /// Reads the etcd container of a pod's manifest.
     pub fn of_manifest(path: &Path) -> Result<Self, String> {
-        let pod = yaml::read(&read(path)?).and_then(|file| Self::of_pod(&file.root));
+        let file = quoin_yaml::read(&read(path)?).map_err(|error| error.to_string());
+        let pod = file.and_then(|file| Self::of_pod(&file.root));
         pod.map_err(|reason| format!("cannot use {path:?}: {reason}"))
     }
 
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     fn of_pod(text: &str) -> Result<Launch, String> {
-        Launch::of_pod(&yaml::read(text.as_bytes()).unwrap().root)
+        Launch::of_pod(&quoin_yaml::read(text.as_bytes()).unwrap().root)
     }
 
     #[test]

@@ -6,9 +6,7 @@ use quoin_gocompat::split_host_port;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{
-    Client, Deadline, Error, Failover, UnboundRequest, Url, check, fetch, json_error, read,
-};
+use super::{Client, Deadline, Error, Failover, UnboundRequest, Url, check, fetch, read};
 use crate::Tls;
 
 const PATH: &str = "/v2/members";
@@ -124,7 +122,8 @@ pub async fn health(url: &str, tls: &Tls, dial_timeout: Duration) -> Result<bool
     let body = fetch(&url, tls, dial_timeout)
         .await
         .map_err(|error| Error::Text(format!("Get {url:?}: {error}")))?;
-    let health: Value = serde_json::from_slice(&body).map_err(|error| json_error(&body, &error))?;
+    let health: Value = serde_json::from_slice(&body)
+        .map_err(|error| Error::Text(format!("Get {url:?}: {error}")))?;
     // Servers before etcd 3.0 report a boolean instead of a string.
     Ok(health["health"] == "true" || health["health"] == true)
 }

@@ -123,17 +123,6 @@ async fn redirects_are_followed_and_require_a_location() {
 }
 
 #[test]
-fn non_json_bodies_produce_go_error_messages() {
-    let fault = |body: &[u8]| {
-        let error = serde_json::from_slice::<serde_json::Value>(body).unwrap_err();
-        json_error(body, &error).to_string()
-    };
-    assert_eq!(fault(b""), "unexpected end of JSON input");
-    assert_eq!(fault(b"404 page not found\n"), "invalid character 'p' after top-level value");
-    assert_eq!(fault(b"<html>"), "invalid character '<' looking for beginning of value");
-}
-
-#[test]
 fn peer_urls_are_checked_and_sorted() {
     assert_eq!(peer_urls(&["http://b:1", " http://a:1"]).unwrap(), ["http://a:1", "http://b:1"]);
     let refused = |text| peer_urls(&[text]).unwrap_err().to_string();

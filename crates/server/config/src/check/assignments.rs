@@ -1,14 +1,8 @@
 //! Every `key: value` pair that a YAML file has, including those that the loader never sees.
 //!
-//! The loader's tree lacks later documents and all but the last of duplicate keys, so this module
-//! reads the parser's events.
+//! The loader's tree lacks later documents, and all but the last of duplicate keys.
 
-use quoin_yaml::{YamlEvent, YamlEventKind, YamlEvents};
-
-use super::outline::decode;
-
-/// The scalars that leave a setting unset.
-const EMPTY: [&str; 5] = ["", "~", "null", "Null", "NULL"];
+use quoin_yaml::{WrittenNode, WrittenShape, YamlFile};
 
 /// A key whose value is a scalar that is not empty.
 pub(super) struct Assignment {
@@ -19,51 +13,33 @@ pub(super) struct Assignment {
     pub(super) is_in_first_document: bool,
 }
 
-/// The role of the next node in the mapping or list that contains it.
-enum NextNode {
-    Item,
-    Key,
-    Value { key: String, line: usize },
-}
-
 impl Assignment {
-    /// Returns the assignments before the first syntax error, in order.
-    pub(super) fn all(bytes: &[u8]) -> Vec<Self> {
+    /// Returns the assignments of the well-formed documents, in order.
+    pub(super) fn all(file: &YamlFile) -> Vec<Self> {
         let mut all = Vec::new();
-        let mut open = Vec::new();
-        let mut is_in_first_document = true;
-
-        for YamlEvent { kind, line, .. } in YamlEvents::new(&decode(bytes)).map_while(Result::ok) {
-            let (text, opens) = match kind {
-                YamlEventKind::DocumentStart(_) => continue,
-                YamlEventKind::DocumentEnd => {
-                    is_in_first_document = false;
-                    continue;
-                }
-                YamlEventKind::End => {
-                    open.pop();
-                    continue;
-                }
-                YamlEventKind::Scalar { text, .. } => (text, None),
-                YamlEventKind::Alias(_) => (String::new(), None),
-                YamlEventKind::MapStart => (String::new(), Some(NextNode::Key)),
-                YamlEventKind::ListStart => (String::new(), Some(NextNode::Item)),
-            };
-
-            let is_nested = open.len() > 1;
-            let next = open.pop().map(|node| match node {
-                NextNode::Item => NextNode::Item,
-                NextNode::Key => NextNode::Value { key: text, line },
-                NextNode::Value { key, line } => {
-                    if !EMPTY.contains(&text.as_str()) {
-                        all.push(Self { key, line, is_nested, is_in_first_document });
-                    }
-                    NextNode::Key
-                }
-            });
-            open.extend(next.into_iter().chain(opens));
+        for (index, document) in file.documents.iter().enumerate() {
+            Self::collect(document, false, index == 0, &mut all);
         }
-
         all
+    }
+
+    fn collect(node: &WrittenNode, is_nested: bool, is_first: bool, all: &mut Vec<Self>) {
+        let entries = match &node.shape {
+            WrittenShape::Scalar(_) => return,
+            WrittenShape::List(items) => {
+                return items.iter().for_each(|item| Self::collect(item, true, is_first, all));
+            }
+            WrittenShape::Map(entries) => entries,
+        };
+
+        for (key, value) in entries {
+            let is_scalar = matches!(value.shape, WrittenShape::Scalar(_));
+            let has_value = is_scalar && !value.is_null() && value.text() != Some("");
+            if let Some(name) = key.text().filter(|_| has_value) {
+                let (key, line) = (name.to_owned(), key.line);
+                all.push(Self { key, line, is_nested, is_in_first_document: is_first });
+            }
+            Self::collect(value, true, is_first, all);
+        }
     }
 }

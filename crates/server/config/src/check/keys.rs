@@ -1,12 +1,13 @@
 //! Loads a configuration file entry by entry, and reports every problem with its line.
 
 use quoin_gocompat::quote;
-use quoin_yaml::{self as yaml, YamlNode};
+use quoin_yaml::YamlNode;
 
 use super::outline::Outline;
 use super::problem::{ConfigProblem, Findings, Place};
 use super::spelling::closest_key;
 use super::values::FileEntry;
+use crate::file::{NOT_A_MAPPING, without_value};
 use crate::settings::{Config, row};
 use crate::{flags, legacy};
 
@@ -15,27 +16,27 @@ const UNKNOWN_KEYS_MAX: usize = 200;
 
 /// Returns the configuration, or `None` if the file is not a YAML mapping.
 pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Config> {
-    let outline = Outline::of(bytes);
     let at = |line| Place::in_file(path, line);
-    let root = match yaml::read(bytes) {
-        Ok(file) => file.root,
-        Err(reason) => {
-            let message = syntax_error(&reason, outline.error_hint.as_deref());
-            found.problems.push(at(outline.error_line).error(message));
+    let file = match quoin_yaml::read(bytes) {
+        Ok(file) => file,
+        Err(error) => {
+            let message = format!("invalid YAML: {}", error.problem);
+            found.problems.push(at(Some(error.line)).error(message));
             return None;
         }
     };
 
-    if !matches!(root, YamlNode::Map(_) | YamlNode::Null) {
-        let message = "expected lines of the form \"key: value\", with a space after the colon";
-        found.problems.push(at(outline.first_line).error(message));
+    if !matches!(file.root, YamlNode::Map(_) | YamlNode::Null) {
+        let first_line = file.documents.first().map(|root| root.line);
+        found.problems.push(at(first_line).error(NOT_A_MAPPING));
         return None;
     }
 
-    if outline.ignored_line.is_some() {
+    if file.ignored_line.is_some() {
         let message = "only the first YAML document is read; remove the separator above this line";
-        found.problems.push(at(outline.ignored_line).error(message));
+        found.problems.push(at(file.ignored_line).error(message));
     }
+    let outline = Outline::of(&file);
     for (key, lines) in outline.lines_by_setting() {
         if let [first, .., last] = lines[..] {
             let message = format!("{} is also set on line {first}; keep only one", quote(&key));
@@ -44,7 +45,7 @@ pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Con
     }
 
     let (known, unknown): (Vec<_>, Vec<_>) =
-        FileEntry::all(&root).into_iter().partition(FileEntry::is_known);
+        FileEntry::all(&file.root).into_iter().partition(FileEntry::is_known);
     for entry in unknown.iter().take(UNKNOWN_KEYS_MAX) {
         found.problems.push(unknown_key(entry, &at(outline.line(&entry.written))));
     }
@@ -59,16 +60,6 @@ pub(super) fn load(path: &str, bytes: &[u8], found: &mut Findings) -> Option<Con
     }
     config.apply_file_defaults();
     Some(config)
-}
-
-/// Removes the prefix and the line from the parser's message. That line is etcd's, which is often
-/// one too low.
-fn syntax_error(reason: &str, hint: Option<&str>) -> String {
-    let reason = reason.strip_prefix("yaml: ").unwrap_or(reason);
-    let after_line = reason.strip_prefix("line ").and_then(|rest| rest.split_once(": "));
-    let reason = after_line.map_or(reason, |(_, rest)| rest);
-    let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-    format!("invalid YAML: {reason}{hint}")
 }
 
 fn load_entry(config: &mut Config, entry: &FileEntry<'_>, place: Place, found: &mut Findings) {
@@ -93,7 +84,7 @@ fn load_entry(config: &mut Config, entry: &FileEntry<'_>, place: Place, found: &
 }
 
 fn unknown_key(entry: &FileEntry<'_>, place: &Place) -> ConfigProblem {
-    let key = quote(&entry.written);
+    let key = quote(without_value(&entry.written));
     let has_file_key = row(&entry.path).is_some_and(|row| !row.key.is_empty());
     let message = if flags::names().contains(entry.path.as_str()) && !has_file_key {
         format!("{key} exists only as a flag, and is ignored in a configuration file")

@@ -12,7 +12,7 @@ const NAME_CHARS_MAX: usize = 100;
 /// Returns the file key, as a dotted path, that is closest to the unknown key at `path`.
 pub(super) fn closest_key(path: &str) -> Option<&'static str> {
     let rows = || ROWS.iter().filter(|row| !row.key.is_empty());
-    let others = BLOCKS.iter().map(|(name, _)| *name).chain(["v2-deprecation"]);
+    let others = BLOCKS.into_iter().chain(["v2-deprecation"]);
     let keys = rows().map(|row| row.key).chain(others).map(|key| (key, key));
     // A flag's name, or a key at the wrong depth.
     let by_flag = || closest(last_segment(path), rows().map(|row| (row.flag, row.key)));
@@ -31,7 +31,7 @@ pub(super) fn is_typo_of(name: &str, flag: &str) -> bool {
 }
 
 fn last_segment(path: &str) -> &str {
-    let parent = BLOCKS.iter().rev().find_map(|(name, _)| {
+    let parent = BLOCKS.iter().rev().find_map(|name| {
         let (start, rest) = path.split_at_checked(name.len())?;
         rest.strip_prefix('.').filter(|_| start.eq_ignore_ascii_case(name))
     });

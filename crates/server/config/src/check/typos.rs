@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use quoin_gocompat::quote;
-use quoin_yaml::YamlNode;
+use quoin_yaml::{YamlFile, YamlNode};
 
 use super::assignments::Assignment;
 use super::outline::Outline;
@@ -21,20 +21,16 @@ use crate::env::{PREFIX, variable};
 use crate::file::fold;
 use crate::settings::Config;
 
-/// Returns the typos in the file at `path`, whose content is `bytes` and parses to `root`.
-pub(crate) fn in_file(
-    config: &Config,
-    path: &str,
-    root: &YamlNode,
-    bytes: &[u8],
-) -> Vec<ConfigProblem> {
-    let mut outline = None;
+/// Returns the typos in `file`, which was read from `path`.
+pub(crate) fn in_file(config: &Config, path: &str, file: &YamlFile) -> Vec<ConfigProblem> {
+    let root = &file.root;
+    let outline = Outline::of(file);
     let typo = |entry: FileEntry<'_>| {
         if *entry.value == YamlNode::Null || entry.is_known() {
             return None;
         }
         let meant = meant_flag(config, &entry.written)?;
-        let line = outline.get_or_insert_with(|| Outline::of(bytes)).line(&entry.written);
+        let line = outline.line(&entry.written);
         let message = format!("unknown key {}; did you mean \"{meant}\"?", quote(&entry.written));
         Some(Place::in_file(path, line).error(message))
     };
@@ -44,7 +40,7 @@ pub(crate) fn in_file(
     let is_named = FileEntry::all(root).iter().any(|entry| {
         entry.path == "name" && matches!(entry.value, YamlNode::Text(name) if !name.is_empty())
     });
-    let others = Assignment::all(bytes).into_iter().filter(|it| !reported.contains(&it.line));
+    let others = Assignment::all(file).into_iter().filter(|it| !reported.contains(&it.line));
     typos.extend(others.filter_map(|assignment| {
         let message = why_lost(config, &assignment, is_named)?;
         Some(Place::in_file(path, Some(assignment.line)).error(message))

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use quoin_cli::tree::closest;
 use quoin_gocompat::{GoDuration, UrlParts, parse_bool, quote};
+use quoin_yaml::YamlError;
 
-use super::syntax::{self, LineError, Located, MapEntry, Shape};
+use super::syntax::{self, Located, MapEntry, Shape};
 
 /// The reserved name that selects no context.
 pub(crate) const NO_CONTEXT: &str = "none";
@@ -205,17 +206,18 @@ impl ContextList {
         })
     }
 
-    pub(super) fn parse(text: &str) -> Result<(Self, FileLayout), LineError> {
+    pub(super) fn parse(text: &str) -> Result<(Self, FileLayout), YamlError> {
         let mut list = Self::default();
         let mut layout = FileLayout::default();
         let Some(root) = syntax::parse(text)? else { return Ok((list, layout)) };
+        let text_lines: Vec<&str> = text.lines().collect();
 
         for (key, entry) in known_entries(&root, &[CURRENT_KEY, CONTEXTS_KEY])? {
             if key == 0 {
                 let name = single(entry)?;
                 if name.len() > NAME_BYTES_MAX {
                     let message = format!("a context name has at most {NAME_BYTES_MAX} bytes");
-                    return Err(LineError::new(entry.line, message));
+                    return Err(YamlError::new(entry.line, message));
                 }
                 let is_none = name.is_empty() || name.eq_ignore_ascii_case(NO_CONTEXT);
                 list.current = (!is_none).then(|| name.to_owned());
@@ -230,7 +232,7 @@ impl ContextList {
                     return Err(duplicate(&entry.key, entry.line, first));
                 }
                 list.contexts.push(context(entry)?);
-                layout.spans.push(entry.line..=entry.value.last_line);
+                layout.spans.push(entry.line..=syntax::last_line(&text_lines, entry.line));
             }
         }
         Ok((list, layout))
@@ -264,8 +266,8 @@ pub(super) fn scalar(text: &str) -> String {
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', "''")) }
 }
 
-fn context(entry: &MapEntry) -> Result<Context, LineError> {
-    check_name(&entry.key).map_err(|message| LineError::new(entry.line, message))?;
+fn context(entry: &MapEntry) -> Result<Context, YamlError> {
+    check_name(&entry.key).map_err(|message| YamlError::new(entry.line, message))?;
     let mut context = Context::new(entry.key.clone());
     let names: Vec<&str> = FIELDS.iter().map(|(name, _)| *name).collect();
     for (index, field) in known_entries(&entry.value, &names)? {
@@ -277,16 +279,16 @@ fn context(entry: &MapEntry) -> Result<Context, LineError> {
             }
             Shape::Text(_) | Shape::List(_) | Shape::Map(_) => single(field)?.to_owned(),
         };
-        context.set(name, kind, &text).map_err(|message| LineError::new(field.line, message))?;
+        context.set(name, kind, &text).map_err(|message| YamlError::new(field.line, message))?;
     }
-    context.finish().map_err(|message| LineError::new(entry.line, message))
+    context.finish().map_err(|message| YamlError::new(entry.line, message))
 }
 
 /// Returns the entries of a mapping, each with the index of its key in `known`.
 fn known_entries<'a>(
     value: &'a Located,
     known: &[&str],
-) -> Result<Vec<(usize, &'a MapEntry)>, LineError> {
+) -> Result<Vec<(usize, &'a MapEntry)>, YamlError> {
     let mut found: Vec<(usize, &MapEntry)> = Vec::new();
     for entry in mapping(value)? {
         let key = entry.key.to_ascii_lowercase().replace('_', "-");
@@ -303,7 +305,7 @@ fn known_entries<'a>(
 }
 
 /// Returns the error for an entry whose key is not one of `known`.
-fn unknown_key(entry: &MapEntry, known: &[&str]) -> LineError {
+fn unknown_key(entry: &MapEntry, known: &[&str]) -> YamlError {
     // In `{password:secret}`, the key includes the value.
     let word = entry.key.split([':', '=', ' ']).next().unwrap_or_default();
     let word: String = word.chars().take(NAME_BYTES_MAX).collect();
@@ -313,33 +315,33 @@ fn unknown_key(entry: &MapEntry, known: &[&str]) -> LineError {
         None => format!("expected one of: {}", known.join(", ")),
     };
     let message = format!("unknown key {}; {next}", quote(word));
-    LineError::new(entry.line, message)
+    YamlError::new(entry.line, message)
 }
 
-fn duplicate(key: &str, line: usize, first: usize) -> LineError {
-    LineError::new(line, format!("{} is already defined on line {first}; keep one", quote(key)))
+fn duplicate(key: &str, line: usize, first: usize) -> YamlError {
+    YamlError::new(line, format!("{} is already defined on line {first}; keep one", quote(key)))
 }
 
-fn mapping(value: &Located) -> Result<&[MapEntry], LineError> {
+fn mapping(value: &Located) -> Result<&[MapEntry], YamlError> {
     match &value.shape {
         Shape::Map(entries) => Ok(entries),
         Shape::Text(text) if text.is_empty() => Ok(&[]),
         Shape::Text(_) | Shape::List(_) => {
-            Err(LineError::new(value.line, "expected lines of the form `key: value`"))
+            Err(YamlError::new(value.line, "expected lines of the form `key: value`"))
         }
     }
 }
 
-fn single(entry: &MapEntry) -> Result<&str, LineError> {
+fn single(entry: &MapEntry) -> Result<&str, YamlError> {
     text_of(&entry.value, &entry.key)
 }
 
-fn text_of<'a>(value: &'a Located, key: &str) -> Result<&'a str, LineError> {
+fn text_of<'a>(value: &'a Located, key: &str) -> Result<&'a str, YamlError> {
     match &value.shape {
         Shape::Text(text) => Ok(text),
         Shape::List(_) | Shape::Map(_) => {
             let message = format!("expected a single value for `{key}`; check the indentation");
-            Err(LineError::new(value.line, message))
+            Err(YamlError::new(value.line, message))
         }
     }
 }

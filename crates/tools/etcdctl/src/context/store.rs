@@ -11,11 +11,12 @@ use std::path::{self, Path, PathBuf};
 use quoin_cli::exit::Exit;
 use quoin_cli::password_file::PasswordFile;
 use quoin_gocompat::{read_file, system_error};
+use quoin_yaml::YamlError;
 use rustix::fs::{FlockOperation, flock};
 
 use super::edit;
 use super::model::{Context, ContextList, FIELDS, FieldKind};
-use super::syntax::{self, LineError};
+use super::syntax;
 
 /// The environment variable that overrides the location of the file.
 pub(crate) const FILE_VARIABLE: &str = "ETCDCTL_CONTEXT_FILE";
@@ -91,7 +92,7 @@ impl ContextFile {
     pub(crate) fn current(&self) -> Result<Option<Context>, Exit> {
         let Some(name) = &self.list.current else { return Ok(None) };
         let found = self.list.find(name);
-        let invalid = |message| at_line(&self.path, &LineError::new(self.current_line, message));
+        let invalid = |message| at_line(&self.path, &YamlError::new(self.current_line, message));
         self.resolve(found.map_err(invalid)?).map(Some)
     }
 
@@ -179,6 +180,6 @@ fn failed(verb: &str, path: &Path, error: &io::Error) -> Exit {
     Exit::failure(format!("cannot {verb} {}: {}", path.display(), system_error(error)))
 }
 
-fn at_line(path: &Path, error: &LineError) -> Exit {
-    Exit::failure(format!("{}: line {}: {}", path.display(), error.line, error.message))
+fn at_line(path: &Path, error: &YamlError) -> Exit {
+    Exit::failure(format!("{}: {error}", path.display()))
 }

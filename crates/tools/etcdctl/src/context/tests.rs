@@ -5,8 +5,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 
 use quoin_cli::exit::Exit;
 use quoin_cli::flags::parse;
+use quoin_yaml::YamlError;
 
-use super::syntax::LineError;
 use super::*;
 use crate::globals::FLAGS;
 
@@ -23,7 +23,7 @@ contexts:
     endpoints: c:1
 ";
 
-fn read(bytes: &[u8]) -> Result<ContextList, LineError> {
+fn read(bytes: &[u8]) -> Result<ContextList, YamlError> {
     Ok(ContextList::parse(&syntax::decode(bytes)?)?.0)
 }
 
@@ -41,7 +41,6 @@ fn context(name: &str) -> Context {
 #[test]
 fn typed_variants_read_alike() {
     assert_eq!(sample().contexts[0].value("user"), Some("007"));
-    let utf16 = format!("\u{feff}{SAMPLE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let variants = [
         format!("\u{feff}{SAMPLE}"),
         SAMPLE.replace('\n', "\r\n"),
@@ -51,8 +50,28 @@ fn typed_variants_read_alike() {
         SAMPLE.replace("current-context", "Current_Context").replace("https", "HTTPS"),
         SAMPLE.replace("user: 007\n    password: secret", "USER: 007:secret"),
     ];
-    for bytes in variants.map(String::into_bytes).into_iter().chain([utf16]) {
+    for bytes in variants.map(String::into_bytes) {
         assert_eq!(read(&bytes), Ok(sample()), "{}", String::from_utf8_lossy(&bytes));
+    }
+}
+
+#[test]
+fn passwords_keep_their_spelling() {
+    for password in ["1.10", "1e3", "0x1F", "True", "no", "12e4567", "1_000", "-0", "NULL"] {
+        let text = SAMPLE.replace("user: 007", "user: \u{e4}").replace("secret", password);
+        assert_eq!(read(text.as_bytes()).unwrap().contexts[0].value("password"), Some(password));
+
+        let flow =
+            format!("contexts: {{\u{e4}: {{endpoints: c:1, user: u, password: {password}}}}}");
+        assert_eq!(read(flow.as_bytes()).unwrap().contexts[0].value("password"), Some(password));
+    }
+}
+
+#[test]
+fn other_encodings_are_named() {
+    let utf16 = format!("\u{feff}{SAMPLE}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (bytes, line) in [(utf16, 1), (b"# a\n# caf\xe9\n".to_vec(), 2)] {
+        assert_eq!(read(&bytes), Err(YamlError::new(line, "save the file as UTF-8")));
     }
 }
 
@@ -69,7 +88,7 @@ fn errors_have_the_line_and_no_secret() {
         ("endpoints: c:1", "user: bob", 9, "needs `endpoints`"),
         ("endpoints: c:1", "endpoints: http://bob:secret@c:1", 10, "a list of URLs"),
         ("endpoints: c:1", "{password:secret}", 10, "unknown key \"password\""),
-        ("password: secret", "password: *secret", 7, "aliases"),
+        ("password: secret", "password: *secret", 7, "anchor"),
         ("password: secret", "password: secret: x", 7, "invalid YAML"),
         ("    user", "\tuser", 6, "not tabs"),
         ("context: prod", "context:\u{a0}prod", 2, "no-break space"),
@@ -77,8 +96,8 @@ fn errors_have_the_line_and_no_secret() {
         ("c:1\n", "c:1\n---\ncontexts:\n", 12, "second YAML document"),
     ] {
         let error = read(SAMPLE.replace(from, to).as_bytes()).unwrap_err();
-        assert!(error.line == line && error.message.contains(text), "{to}: {error:?}");
-        assert!(!error.message.contains("secret"), "{error:?}");
+        assert!(error.line == line && error.problem.contains(text), "{to}: {error:?}");
+        assert!(!error.problem.contains("secret"), "{error:?}");
     }
 }
 
@@ -103,6 +122,19 @@ contexts:
     assert_eq!(edit::rewrite(SAMPLE, &wanted).unwrap(), expected);
     for text in ["", "contexts: {}\n", "{\"contexts\": {\"dev\": {\"endpoints\": \"c:1\"}}}\n"] {
         assert_eq!(read(edit::rewrite(text, &wanted).unwrap().as_bytes()).unwrap(), wanted);
+    }
+}
+
+#[test]
+fn edits_keep_comments_after_a_value_of_several_lines() {
+    for value in [">-\n      a:1,\n      b:1", "a:1,\n      b:1", "*shared"] {
+        let first = "# Ask ops\ncontexts:\n  first:\n    endpoints: &shared c:1\n";
+        let text = format!("{first}  prod:\n    endpoints: {value}\n# End\n");
+        let mut wanted = read(text.as_bytes()).unwrap();
+        wanted.contexts.push(context("added"));
+
+        let added = context("added").to_yaml("  ") + "# End\n";
+        assert_eq!(edit::rewrite(&text, &wanted), Some(text.replace("# End\n", &added)));
     }
 }
 

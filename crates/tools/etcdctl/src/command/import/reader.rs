@@ -13,7 +13,6 @@ use crate::input_line::read_line;
 const SEEN_BYTES_MAX: usize = if cfg!(test) { 256 } else { 64 << 20 };
 /// The memory of a remembered key, apart from its bytes.
 const SEEN_ENTRY_BYTES: usize = 64;
-const UTF_8_BOM: &[u8] = b"\xef\xbb\xbf";
 
 /// A key from the file.
 #[derive(Debug, PartialEq, Eq)]
@@ -103,10 +102,9 @@ impl<'a, R: BufRead> ImportReader<'a, R> {
             }
             self.line += 1;
             let bytes = read?;
-            if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-                return Err("the file is in UTF-16: save it as UTF-8".into());
-            }
-            let text = bytes.strip_prefix(UTF_8_BOM).unwrap_or(&bytes).trim_ascii_end();
+            let text =
+                str::from_utf8(&bytes).map_err(|_| "the file is not UTF-8: save it as UTF-8")?;
+            let text = text.trim_start_matches('\u{feff}').trim_ascii_end().as_bytes();
             if !text.is_empty() {
                 return format::parse(text).map(Some);
             }
