@@ -187,7 +187,7 @@ fn restore_of_a_stale_database_in_place_is_refused_with_both_ways_out() {
     assert_eq!(counts(&member.start()), [KEYS, 0]);
 
     let data_dir = source.data_dir.display().to_string();
-    assert!(log.contains(&format!("`etcdutl salvage --data-dir '{data_dir}' --output ")), "{log}");
+    assert!(log.contains(&format!("`etcdutl salvage --data-dir {data_dir} --output ")), "{log}");
     let salvaged = source.cluster.dir().join("salvaged.db");
     let args = ["salvage", "--data-dir", &data_dir, "--output", &salvaged.display().to_string()];
     Etcdctl::bare(&programs::subject_etcdutl()).ok(&args);

@@ -7,6 +7,8 @@ use std::sync::LazyLock;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::header::{HeaderValue, PROXY_AUTHORIZATION};
+use ipnet::IpNet;
+use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -98,7 +100,7 @@ impl Proxy {
             if split_host_port(host).is_some() { host.into() } else { format!("{host}:80") };
         let authorization = user.map(|user| {
             let pair = if user.contains(':') { user.to_owned() } else { format!("{user}:") };
-            format!("Basic {}", BASE64_STANDARD.encode(unescape(&pair)))
+            format!("Basic {}", BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(&pair))))
         });
         Ok(Self { address, authorization })
     }
@@ -131,18 +133,6 @@ impl Proxy {
     }
 }
 
-fn unescape(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => bytes.extend([&[byte], &part.as_bytes()[2..]].concat()),
-            None => bytes.extend([b"%", part.as_bytes()].concat()),
-        }
-    }
-    bytes
-}
-
 /// Returns whether `host:port` bypasses the proxy because it is local or matches `list`, the
 /// lowercased `NO_PROXY`.
 fn is_exempt(list: &str, address: &str) -> bool {
@@ -150,9 +140,8 @@ fn is_exempt(list: &str, address: &str) -> bool {
     let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
 
     let matches = |entry: &str| {
-        if let Some((network, bits)) = entry.split_once('/') {
-            let network = network.parse().ok().zip(bits.parse().ok());
-            return ip.zip(network).is_some_and(|(ip, (network, bits))| is_in(ip, network, bits));
+        if let Ok(network) = entry.parse::<IpNet>() {
+            return ip.is_some_and(|ip| network.contains(&ip));
         }
 
         let (name, only) = split_host_port(entry).unwrap_or_else(|| (entry.to_owned(), port));
@@ -169,14 +158,6 @@ fn is_exempt(list: &str, address: &str) -> bool {
     let is_local =
         ["", "localhost"].contains(&host.as_str()) || ip.is_some_and(|ip| ip.is_loopback());
     is_local || list.split(',').map(str::trim).any(matches)
-}
-
-fn is_in(address: IpAddr, network: IpAddr, bits: u32) -> bool {
-    match (address, network) {
-        (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
-        (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros() >= bits,
-        (IpAddr::V4(_) | IpAddr::V6(_), _) => false,
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //!
 //! See `usage` for help output.
 
-use quoin_gocompat::{SwapCost, edit_distance, quote};
+use quoin_gocompat::quote;
 
 use crate::flags::{Argument, Flag, takes_next};
 
@@ -194,9 +194,7 @@ fn distance(from: &str, to: &str) -> usize {
         return usize::MAX;
     }
 
-    let from: Vec<char> = from.chars().collect();
-    let to: Vec<char> = to.chars().collect();
-    edit_distance(&from, &to, SwapCost::TwoEdits)
+    strsim::levenshtein(from, to)
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@
 //! - `json_reader` and `url` parse input within limits, and `quote` escapes output.
 
 mod duration;
-mod edit_distance;
 mod flag;
 mod json;
 mod json_reader;
@@ -27,7 +26,6 @@ mod timestamp;
 mod url;
 
 pub use duration::GoDuration;
-pub use edit_distance::{SwapCost, edit_distance};
 pub use flag::split_flag;
 pub use json::{json_string, push_json_string, read_json_escape};
 pub use json_reader::JsonReader;

@@ -72,7 +72,7 @@ fn path_flags(dir: &DataDir) -> String {
 
 /// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
-    format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
+    shlex::try_quote(&path.to_string_lossy()).unwrap_or_default().into_owned()
 }
 
 impl fmt::Display for Base {

@@ -1,12 +1,12 @@
 //! Finds the setting that an unknown key, flag or variable was probably meant to be.
 
-use quoin_gocompat::{SwapCost, edit_distance};
+use strsim::osa_distance;
 
 use crate::file::BLOCKS;
 use crate::flags;
 use crate::settings::ROWS;
 
-/// The longest name that is compared, which bounds the cost of [`distance`].
+/// The longest name that is compared, which bounds the cost of [`osa_distance`].
 const NAME_CHARS_MAX: usize = 100;
 
 /// Returns the file key, as a dotted path, that is closest to the unknown key at `path`.
@@ -27,7 +27,7 @@ pub(super) fn closest_flag(name: &str) -> Option<&'static str> {
 /// Returns whether `name` is `flag` with at most one typing mistake. This is stricter than a
 /// suggestion, because it can prevent a start: `ETCD_SSL_DIR` is two edits from `ETCD_WAL_DIR`.
 pub(super) fn is_typo_of(name: &str, flag: &str) -> bool {
-    distance(&letters(last_segment(name)), &letters(flag)) <= 1
+    osa_distance(&letters(last_segment(name)), &letters(flag)) <= 1
 }
 
 fn last_segment(path: &str) -> &str {
@@ -45,24 +45,20 @@ fn closest(
 ) -> Option<&'static str> {
     let name = letters(name);
     let edits_max = (name.len() / 4).min(3);
-    let scored = candidates.map(|(spelling, result)| (distance(&name, &letters(spelling)), result));
+    let scored =
+        candidates.map(|(spelling, result)| (osa_distance(&name, &letters(spelling)), result));
     let close = scored.filter(|(edits, _)| *edits <= edits_max.max(1) && name.len() > 2);
     close.min_by_key(|(edits, _)| *edits).map(|(_, result)| result)
 }
 
 /// Reduces a name to what distinguishes it: no case, separators, `etcd` prefix or synonyms of
 /// "dir".
-fn letters(name: &str) -> Vec<char> {
+fn letters(name: &str) -> String {
     let kept = name.chars().filter(|c| c.is_alphanumeric()).take(NAME_CHARS_MAX);
     let text = kept.collect::<String>().to_lowercase();
     let text = text.strip_prefix("etcd").unwrap_or(&text);
     match ["directory", "folder", "path"].iter().find_map(|word| text.strip_suffix(word)) {
-        Some(stem) => stem.chars().chain("dir".chars()).collect(),
-        None => text.chars().collect(),
+        Some(stem) => format!("{stem}dir"),
+        None => text.to_owned(),
     }
-}
-
-/// Returns the number of typing mistakes that turn one name into the other.
-fn distance(from: &[char], to: &[char]) -> usize {
-    edit_distance(from, to, SwapCost::OneEdit)
 }

@@ -1,72 +1,37 @@
 //! Parses and formats list flag values as one CSV record. Double quotes escape commas.
 
-const MISPLACED_QUOTE: &str = "extraneous or missing \" in quoted-field";
+use csv::{ReaderBuilder, Terminator, WriterBuilder};
 
-/// Parses a CSV record. Errors include the column number, as in Go's `encoding/csv`.
+/// No argument contains this byte, so a value is always one record.
+const TERMINATOR: Terminator = Terminator::Any(0);
+
+/// Parses a CSV record.
 pub(crate) fn read(text: &str) -> Result<Vec<String>, String> {
-    if text.is_empty() {
-        return Ok(Vec::new());
+    let mut reader =
+        ReaderBuilder::new().has_headers(false).terminator(TERMINATOR).from_reader(text.as_bytes());
+    let record = reader.records().next().transpose().map_err(|error| error.to_string())?;
+    let values: Vec<String> = record.iter().flatten().map(str::to_owned).collect();
+
+    // The library closes an open quote by itself, and keeps one that is inside a value.
+    let is_closed = text.matches('"').count().is_multiple_of(2);
+    let has_bare_quote = values.iter().any(|value| value.contains('"')) && !text.contains("\"\"");
+    if !is_closed || has_bare_quote {
+        return Err("quotes must enclose a whole value".to_owned());
     }
-
-    let mut values = Vec::new();
-    let mut rest = text;
-    loop {
-        let (value, after) = match rest.strip_prefix('"') {
-            Some(inside) => read_quoted(text, inside)?,
-            None => read_bare(text, rest)?,
-        };
-        values.push(value);
-
-        match after.strip_prefix(',') {
-            Some(next) => rest = next,
-            None if after.is_empty() => return Ok(values),
-            None => return Err(parse_error(text.len() - after.len(), MISPLACED_QUOTE)),
-        }
-    }
-}
-
-/// Reads an unquoted field from `rest`, a suffix of `record`. Also returns the text after it.
-fn read_bare<'a>(record: &str, rest: &'a str) -> Result<(String, &'a str), String> {
-    let (field, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
-    if let Some(mark) = field.find('"') {
-        let start = record.len() - rest.len();
-        return Err(parse_error(start + mark + 1, "bare \" in non-quoted-field"));
-    }
-    Ok((field.to_owned(), after))
-}
-
-/// Reads a quoted field from `inside`, the suffix of `record` after the opening quote. Also returns
-/// the text after the closing quote.
-fn read_quoted<'a>(record: &str, mut inside: &'a str) -> Result<(String, &'a str), String> {
-    let mut value = String::new();
-    loop {
-        let Some((part, after)) = inside.split_once('"') else {
-            return Err(parse_error(record.len() + 1, MISPLACED_QUOTE));
-        };
-        value.push_str(part);
-
-        // A doubled quote is a literal quote.
-        let Some(after_pair) = after.strip_prefix('"') else { return Ok((value, after)) };
-        value.push('"');
-        inside = after_pair;
-    }
-}
-
-fn parse_error(column: usize, what: &str) -> String {
-    format!("parse error on line 1, column {column}: {what}")
+    Ok(values)
 }
 
 /// Formats `values` as a CSV record that [`read`] can parse.
 pub(crate) fn write(values: &[String]) -> String {
-    let quote = |value: &String| {
-        if value.contains([',', '"', '\n']) || value.starts_with(' ') {
-            format!("\"{}\"", value.replace('"', "\"\""))
-        } else {
-            value.clone()
-        }
-    };
-    let values: Vec<String> = values.iter().map(quote).collect();
-    values.join(",")
+    if values.is_empty() {
+        return String::new();
+    }
+
+    let mut writer = WriterBuilder::new().terminator(TERMINATOR).from_writer(Vec::new());
+    writer.write_record(values).expect("writing to a Vec cannot fail");
+    let mut bytes = writer.into_inner().expect("writing to a Vec cannot fail");
+    bytes.pop();
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[cfg(test)]
@@ -92,14 +57,9 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_column() {
-        let error = |text| read(text).unwrap_err();
-        let quoted = "extraneous or missing \" in quoted-field";
-        assert_eq!(
-            error("\"127.0.0.1:23790"),
-            format!("parse error on line 1, column 17: {quoted}")
-        );
-        assert_eq!(error("\"a\"b"), format!("parse error on line 1, column 3: {quoted}"));
-        assert_eq!(error("a\"b"), "parse error on line 1, column 2: bare \" in non-quoted-field");
+    fn stray_quotes_are_rejected() {
+        for text in ["\"127.0.0.1:23790", "a\"b", "[\"a\"]", "a, \"b\""] {
+            assert_eq!(read(text), Err("quotes must enclose a whole value".to_owned()));
+        }
     }
 }

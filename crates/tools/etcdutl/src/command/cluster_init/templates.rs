@@ -265,9 +265,5 @@ fn steps_on_host(layout: Layout) -> String {
 
 /// Quotes a path for a POSIX shell, if necessary.
 fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte)) {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    shlex::try_quote(&path.to_string_lossy()).expect("an argument has no NUL").into_owned()
 }
