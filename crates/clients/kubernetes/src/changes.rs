@@ -1,37 +1,46 @@
 //! Diffs two stored values and finds the field manager that made the last change.
 
-use std::time::Duration;
+use std::ops::Range;
 
+use imara_diff::{Algorithm, Diff, Hunk, InternedInput, Token};
+use quoin_gocompat::escape_controls;
 use quoin_yaml::YamlNode;
-use similar::{ChangeTag, TextDiff};
 
 use crate::{DecodedValue, open_compressed};
 
 /// Lines of context around each change.
-const CONTEXT_LINES: usize = 2;
-/// Time limit for finding a minimal diff.
-const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
+const CONTEXT_LINES: u32 = 2;
 
 /// Returns a line diff of two values, with objects rendered as YAML. `None` means that the key does
 /// not exist.
 pub fn difference(old: Option<&[u8]>, new: Option<&[u8]>) -> String {
     let (old, new) = (document(old), document(new));
-    let difference = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
-    let mut text = String::new();
-    for (index, group) in difference.grouped_ops(CONTEXT_LINES).iter().enumerate() {
-        text.push_str(if index == 0 { "" } else { "  ...\n" });
-        for change in group.iter().flat_map(|op| difference.iter_changes(op)) {
-            text.push_str(match change.tag() {
-                ChangeTag::Equal => "  ",
-                ChangeTag::Delete => "- ",
-                ChangeTag::Insert => "+ ",
-            });
-            let line = change.value().trim_end_matches('\n');
-            text.push_str(&quoin_gocompat::escape_controls(line.as_bytes()));
-            text.push('\n');
+    let input = InternedInput::new(old.as_str(), new.as_str());
+    let mut diff = Diff::compute(Algorithm::Myers, &input);
+    diff.postprocess_lines(&input);
+    let hunks: Vec<Hunk> = diff.hunks().collect();
+
+    let lines = |sign: char, side: &[Token], range: Range<u32>| -> String {
+        let tokens = side.iter().take(range.end as usize).skip(range.start as usize);
+        let lines = tokens.map(|token| input.interner[*token].trim_end_matches('\n'));
+        lines.map(|line| format!("{sign} {}\n", escape_controls(line.as_bytes()))).collect()
+    };
+
+    // Hunks whose contexts touch form one group.
+    let groups =
+        hunks.chunk_by(|one, next| next.before.start - one.before.end <= 2 * CONTEXT_LINES);
+    let group_text = |group: &[Hunk]| {
+        let mut text = String::new();
+        let mut shown = group[0].before.start.saturating_sub(CONTEXT_LINES);
+        for Hunk { before, after } in group {
+            text += &lines(' ', &input.before, shown..before.start);
+            text += &lines('-', &input.before, before.clone());
+            text += &lines('+', &input.after, after.clone());
+            shown = before.end;
         }
-    }
-    text
+        text + &lines(' ', &input.before, shown..shown + CONTEXT_LINES)
+    };
+    groups.map(group_text).collect::<Vec<_>>().join("  ...\n")
 }
 
 fn document(value: Option<&[u8]>) -> String {
