@@ -3,6 +3,8 @@
 //! The output is committed, so builds need no generator and wire format changes show up in review.
 //! With `--check`, the command writes nothing and fails if the committed files are stale.
 
+mod schema;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,8 +27,8 @@ const PROTOS: [&str; 14] = [
     "walpb/record.proto",
 ];
 
-/// Schema files of the client-facing services. Their descriptors are committed too, because the
-/// JSON gateway needs the field names at run time.
+/// Schema files of the client-facing services. The JSON gateway gets tables of their fields, and
+/// tests that reflect on them get their descriptors.
 const SERVICES: [&str; 4] = [
     "etcdserverpb/rpc.proto",
     "quoinpb/inspect.proto",
@@ -38,14 +40,24 @@ const DESCRIPTORS: &str = "services.bin";
 
 /// Generates the messages and services of `quoin-api`, or checks that they are up to date.
 pub(crate) fn run(check: bool) -> Result<(), String> {
-    let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/core/api");
-    let target = api.join("src/generated");
-    let scratch = Scratch::create()?;
-    generate(&api.join("proto"), &scratch.0)?;
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
+    let protos = crates.join("core/api/proto");
+    let services = compile_services(&protos)?;
 
-    let fresh = read_all(&scratch.0)?;
-    let committed = read_all(&target)?;
-    let stale = differing(&fresh, &committed);
+    let scratch = Scratch::create()?;
+    generate(&protos, &scratch.0)?;
+    let mut api = read_all(&scratch.0)?;
+    api.insert(DESCRIPTORS.to_owned(), services.encode_file_descriptor_set());
+    update(&crates.join("core/api/src/generated"), &api, check)?;
+
+    let tables = schema::tables(&services.descriptor_pool())?;
+    let gateway = BTreeMap::from([("schema.rs".to_owned(), tables.into_bytes())]);
+    update(&crates.join("net/json-gateway/src/generated"), &gateway, check)
+}
+
+/// Makes the directory `target` hold exactly the `fresh` files. With `check`, fails if it does not.
+fn update(target: &Path, fresh: &BTreeMap<String, Vec<u8>>, check: bool) -> Result<(), String> {
+    let stale = differing(fresh, &read_all(target)?);
     if stale.is_empty() {
         return Ok(());
     }
@@ -53,7 +65,7 @@ pub(crate) fn run(check: bool) -> Result<(), String> {
         return Err(format!("run `cargo xtask codegen`, out of date: {}", stale.join(", ")));
     }
 
-    fs::create_dir_all(&target).map_err(|error| describe(&target, &error))?;
+    fs::create_dir_all(target).map_err(|error| describe(target, &error))?;
     for name in stale {
         let path = target.join(&name);
         let result = match fresh.get(&name) {
@@ -89,17 +101,15 @@ fn generate(protos: &Path, out: &Path) -> Result<(), String> {
             fs::write(&path, code).map_err(|error| describe(&path, &error))?;
         }
     }
-
-    let path = out.join(DESCRIPTORS);
-    fs::write(&path, describe_services(protos)?).map_err(|error| describe(&path, &error))
+    Ok(())
 }
 
-/// Returns the encoded descriptors of the client-facing services, without source comments.
-fn describe_services(protos: &Path) -> Result<Vec<u8>, String> {
+/// Compiles the client-facing services, without source comments.
+fn compile_services(protos: &Path) -> Result<protox::Compiler, String> {
     let mut compiler = protox::Compiler::new([protos]).map_err(|error| format!("{error:?}"))?;
     compiler.include_imports(true).include_source_info(false);
     compiler.open_files(SERVICES).map_err(|error| format!("{error:?}"))?;
-    Ok(compiler.encode_file_descriptor_set())
+    Ok(compiler)
 }
 
 /// Returns the names of the files that are missing from either set or whose contents differ.

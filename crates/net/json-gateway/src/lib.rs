@@ -4,8 +4,8 @@
 //! Accepted spellings, ignored input and error messages match Go's `protojson` and grpc-gateway,
 //! which etcd uses. The caller handles connections and headers.
 //!
-//! In reading order: [`GatewayMethod`] (routes), `request` and `json` (JSON to protobuf),
-//! `response` (protobuf to JSON), `status` (errors).
+//! In reading order: [`GatewayMethod`] (routes), `schema` (fields), `request` and `json` (JSON to
+//! protobuf), `response` (protobuf to JSON), `status` (errors).
 //!
 //! Invariants:
 //! - A request is converted in one pass, regardless of content, and needs about as much memory as
@@ -17,6 +17,7 @@ mod json;
 mod method;
 mod request;
 mod response;
+mod schema;
 mod status;
 
 pub use method::GatewayMethod;

@@ -1,32 +1,27 @@
-//! Resolves the HTTP routes of the RPC table to message descriptors.
+//! Resolves the HTTP routes of the RPC table to messages.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use prost_reflect::{DescriptorPool, MessageDescriptor};
-use quoin_api::SERVICES;
 use quoin_api::rpc::{Rpc, Streaming};
+
+use crate::schema::{self, MessageSchema};
 
 /// A gRPC method that the gateway exposes.
 #[derive(Debug)]
 pub struct GatewayMethod {
     rpc: Rpc,
-    pub(crate) request: MessageDescriptor,
-    pub(crate) response: MessageDescriptor,
+    pub(crate) request: &'static MessageSchema,
+    pub(crate) response: &'static MessageSchema,
 }
 
 static METHODS: LazyLock<BTreeMap<&'static str, GatewayMethod>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(SERVICES).expect("the generated descriptor set is valid");
     let mut methods = BTreeMap::new();
     for rpc in Rpc::ALL {
         for route in rpc.http_routes() {
-            let service = pool.get_service_by_name(rpc.service());
-            let method = service.and_then(|it| it.methods().find(|it| it.name() == rpc.name()));
-            let method = method.expect("every routed RPC has a descriptor");
-            methods.insert(
-                *route,
-                GatewayMethod { rpc, request: method.input(), response: method.output() },
-            );
+            let method = schema::METHODS.iter().find(|(path, ..)| *path == rpc.path());
+            let &(_, request, response) = method.expect("every routed RPC has a schema");
+            methods.insert(*route, GatewayMethod { rpc, request, response });
         }
     }
     methods

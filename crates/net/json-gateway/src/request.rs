@@ -6,12 +6,12 @@
 
 use bytes::BytesMut;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_gocompat::{JsonEnd, JsonScanner};
 use thiserror::Error;
 
 use crate::bytes_field::decode_base64;
 use crate::json::{JsonToken, JsonTokens, is_in_word};
+use crate::schema::{FieldSchema, Kind, MessageSchema};
 use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES};
 
 /// Maximum JSON nesting depth, as in Go.
@@ -91,8 +91,7 @@ impl RequestReader {
         self.scanned = 0;
         let mut out = vec![0; PREFIX_BYTES];
         let mut tokens = JsonTokens::new(&value);
-        write_message(&mut tokens, &self.method.request, &mut out, 1)
-            .map_err(InvalidJsonRequest)?;
+        write_message(&mut tokens, self.method.request, &mut out, 1).map_err(InvalidJsonRequest)?;
         let length = u32::try_from(out.len() - PREFIX_BYTES)
             .map_err(|_| InvalidJsonRequest("the message is too long".to_owned()))?;
         out[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -106,14 +105,14 @@ impl RequestReader {
 /// Fails if `json` is not such a response.
 pub fn read_response(method: &GatewayMethod, json: &[u8]) -> Result<Vec<u8>, String> {
     let mut out = Vec::new();
-    write_message(&mut JsonTokens::new(json), &method.response, &mut out, 1)?;
+    write_message(&mut JsonTokens::new(json), method.response, &mut out, 1)?;
     Ok(out)
 }
 
 /// Encodes the next JSON value as `message` and appends it to `out`.
 fn write_message(
     tokens: &mut JsonTokens<'_>,
-    message: &MessageDescriptor,
+    message: &MessageSchema,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), String> {
@@ -131,42 +130,42 @@ fn write_message(
         let name = tokens.next()?;
         let Some(text) = &name.text else { return Ok(()) };
 
-        let field = message.get_field_by_json_name(text);
-        let Some(field) = field.or_else(|| message.get_field_by_name(text)) else {
+        let is_named = |field: &&FieldSchema| field.json_name == text || field.name == text;
+        let Some(field) = message.fields.iter().find(is_named) else {
             tokens.skip_value()?;
             continue;
         };
 
-        if seen.contains(&field.number()) {
+        if seen.contains(&field.number) {
             return Err(tokens.error(&name, &format!("duplicate field {}", name.raw)));
         }
-        seen.push(field.number());
+        seen.push(field.number);
 
         let value = tokens.next()?;
         if value.raw == "null" {
             continue;
         }
-        if field.is_list() {
-            write_list(tokens, &value, &field, out, depth)?;
+        if field.is_list {
+            write_list(tokens, &value, field, out, depth)?;
             continue;
         }
 
-        if let Some(oneof) = field.containing_oneof() {
+        if let Some(oneof) = field.oneof {
             if seen_oneofs.contains(&oneof) {
-                let (raw, oneof) = (name.raw, oneof.full_name());
+                let raw = name.raw;
                 let text = format!("error parsing {raw}, oneof {oneof} is already set");
                 return Err(tokens.error(&name, &text));
             }
             seen_oneofs.push(oneof);
         }
-        write_value(tokens, value, &field, out, depth)?;
+        write_value(tokens, value, field, out, depth)?;
     }
 }
 
 fn write_list(
     tokens: &mut JsonTokens<'_>,
     first: &JsonToken<'_>,
-    field: &FieldDescriptor,
+    field: &FieldSchema,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), String> {
@@ -186,28 +185,28 @@ fn write_list(
 fn write_value(
     tokens: &mut JsonTokens<'_>,
     value: JsonToken<'_>,
-    field: &FieldDescriptor,
+    field: &FieldSchema,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), String> {
-    if let Kind::Message(message) = field.kind() {
+    if let Kind::Message(message) = field.kind {
         tokens.put_back(&value);
-        return write_nested(tokens, &message, field, out, depth);
+        return write_nested(tokens, message, field, out, depth);
     }
 
     match scalar(&value, field) {
         Some(RequestScalar::Number(number)) => {
-            encode_key(field.number(), WireType::Varint, out);
+            encode_key(field.number, WireType::Varint, out);
             encode_varint(number, out);
         }
         Some(RequestScalar::Bytes(bytes)) => {
-            encode_key(field.number(), WireType::LengthDelimited, out);
+            encode_key(field.number, WireType::LengthDelimited, out);
             encode_varint(bytes.len() as u64, out);
             out.extend_from_slice(&bytes);
         }
         Some(RequestScalar::UnknownEnumName) => {}
         None => {
-            let (kind, name) = (kind_name(&field.kind()), field.json_name());
+            let (kind, name) = (kind_name(&field.kind), field.json_name);
             let text = format!("invalid value for {kind} field {name}: {}", value.raw);
             return Err(tokens.error(&value, &text));
         }
@@ -218,12 +217,12 @@ fn write_value(
 /// Writes the next JSON object as a length-delimited `field` of a message at `depth`.
 fn write_nested(
     tokens: &mut JsonTokens<'_>,
-    message: &MessageDescriptor,
-    field: &FieldDescriptor,
+    message: &MessageSchema,
+    field: &FieldSchema,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), String> {
-    encode_key(field.number(), WireType::LengthDelimited, out);
+    encode_key(field.number, WireType::LengthDelimited, out);
     let start = out.len();
     write_message(tokens, message, out, depth + 1)?;
 
@@ -242,7 +241,7 @@ enum RequestScalar {
     UnknownEnumName,
 }
 
-fn scalar(value: &JsonToken<'_>, field: &FieldDescriptor) -> Option<RequestScalar> {
+fn scalar(value: &JsonToken<'_>, field: &FieldSchema) -> Option<RequestScalar> {
     let text = value.text.as_deref();
     let number = || {
         let raw = match text {
@@ -251,44 +250,30 @@ fn scalar(value: &JsonToken<'_>, field: &FieldDescriptor) -> Option<RequestScala
         };
         integer(raw)
     };
-    // Protobuf sign-extends negative numbers to 64 bits, even for `int32`.
+    // Protobuf sign-extends negative numbers to 64 bits, even for an enum.
     let signed = |number: i64| RequestScalar::Number(number.cast_unsigned());
 
-    match field.kind() {
+    match field.kind {
         Kind::Bool => match value.raw {
             "true" => Some(RequestScalar::Number(1)),
             "false" => Some(RequestScalar::Number(0)),
             _ => None,
         },
-        Kind::Int32 => i32::try_from(number()?).ok().map(|number| signed(number.into())),
         Kind::Int64 => i64::try_from(number()?).ok().map(signed),
         Kind::Uint32 => {
             u32::try_from(number()?).ok().map(|number| RequestScalar::Number(number.into()))
         }
         Kind::Uint64 => u64::try_from(number()?).ok().map(RequestScalar::Number),
-        Kind::Enum(values) => {
-            match text {
-                Some(name) => {
-                    let value = values.get_value_by_name(name);
-                    Some(value.map_or(RequestScalar::UnknownEnumName, |value| {
-                        signed(value.number().into())
-                    }))
-                }
-                None => i32::try_from(integer(value.raw)?).ok().map(|number| signed(number.into())),
-            }
-        }
+        Kind::Enum(values) => match text {
+            Some(name) => match values.iter().find(|(known, _)| *known == name) {
+                Some(&(_, number)) => Some(signed(number.into())),
+                None => Some(RequestScalar::UnknownEnumName),
+            },
+            None => i32::try_from(integer(value.raw)?).ok().map(|number| signed(number.into())),
+        },
         Kind::String => text.map(|text| RequestScalar::Bytes(text.as_bytes().to_vec())),
         Kind::Bytes => decode_base64(text?).map(RequestScalar::Bytes),
-        // No request has scalar fields of these types.
-        Kind::Double
-        | Kind::Float
-        | Kind::Sint32
-        | Kind::Sint64
-        | Kind::Fixed32
-        | Kind::Fixed64
-        | Kind::Sfixed32
-        | Kind::Sfixed64
-        | Kind::Message(_) => None,
+        Kind::Message(_) => None,
     }
 }
 
@@ -353,7 +338,6 @@ fn integer(number: &str) -> Option<i128> {
 fn kind_name(kind: &Kind) -> &'static str {
     match kind {
         Kind::Bool => "bool",
-        Kind::Int32 => "int32",
         Kind::Int64 => "int64",
         Kind::Uint32 => "uint32",
         Kind::Uint64 => "uint64",
@@ -361,13 +345,5 @@ fn kind_name(kind: &Kind) -> &'static str {
         Kind::String => "string",
         Kind::Bytes => "bytes",
         Kind::Message(_) => "message",
-        Kind::Double
-        | Kind::Float
-        | Kind::Sint32
-        | Kind::Sint64
-        | Kind::Fixed32
-        | Kind::Fixed64
-        | Kind::Sfixed32
-        | Kind::Sfixed64 => "number",
     }
 }

@@ -9,12 +9,12 @@
 use std::io::Write as _;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use quoin_api::varint;
 use quoin_gocompat::json_string;
 use thiserror::Error;
 
 use crate::bytes_field::write_base64;
+use crate::schema::{FieldSchema, Kind, MessageSchema};
 use crate::{DEPTH_MAX, GatewayMethod, PREFIX_BYTES, Streaming};
 
 /// The input is not a valid response of the method.
@@ -26,7 +26,7 @@ pub struct MalformedResponse;
 /// written on its own line as `{"result":...}`.
 #[derive(Debug)]
 pub struct ResponseWriter {
-    message: MessageDescriptor,
+    message: &'static MessageSchema,
     is_stream: bool,
     /// Input that has not been converted yet.
     input: BytesMut,
@@ -37,7 +37,7 @@ pub struct ResponseWriter {
 /// A message whose JSON object is still open.
 #[derive(Debug)]
 struct OpenMessage {
-    message: MessageDescriptor,
+    message: &'static MessageSchema,
     /// Bytes of the message that remain to be converted.
     left: usize,
     has_fields: bool,
@@ -59,7 +59,7 @@ impl ResponseWriter {
     /// Creates a writer for the responses of `method`.
     pub fn new(method: &GatewayMethod) -> Self {
         Self {
-            message: method.response.clone(),
+            message: method.response,
             is_stream: method.streaming() != Streaming::Unary,
             input: BytesMut::new(),
             levels: Vec::new(),
@@ -99,9 +99,9 @@ impl ResponseWriter {
         let bytes = key.bytes.checked_add(key.value_bytes).ok_or(MalformedResponse)?;
         let left = level.left.checked_sub(bytes).ok_or(MalformedResponse)?;
 
-        let field = level.message.get_field(key.field);
-        if let Some(field) = &field
-            && let Kind::Message(message) = field.kind()
+        let field = level.message.fields.iter().find(|field| field.number == key.field);
+        if let Some(field) = field
+            && let Kind::Message(message) = field.kind
         {
             if !key.has_length || depth >= DEPTH_MAX {
                 return Err(MalformedResponse);
@@ -119,7 +119,7 @@ impl ResponseWriter {
         level.left = left;
         let value = self.input.split_to(bytes).freeze().slice(key.bytes..);
 
-        if let Some(field) = &field
+        if let Some(field) = field
             && field.is_packed()
             && key.has_length
         {
@@ -134,8 +134,8 @@ impl ResponseWriter {
         };
         // Skips default values and unknown fields, which a newer release may send.
         if let Some(field) = field.filter(|field| !value.is_default_of(field)) {
-            level.begin_value(&field, out);
-            value.write(&field.kind(), out)?;
+            level.begin_value(field, out);
+            value.write(&field.kind, out)?;
         }
         Ok(true)
     }
@@ -149,11 +149,11 @@ impl ResponseWriter {
         if self.is_stream {
             out.extend_from_slice(b"{\"result\":");
         }
-        self.begin_message(self.message.clone(), u32::from_be_bytes(length) as usize, out);
+        self.begin_message(self.message, u32::from_be_bytes(length) as usize, out);
         true
     }
 
-    fn begin_message(&mut self, message: MessageDescriptor, left: usize, out: &mut Vec<u8>) {
+    fn begin_message(&mut self, message: &'static MessageSchema, left: usize, out: &mut Vec<u8>) {
         out.push(b'{');
         self.levels.push(OpenMessage { message, left, has_fields: false, list: None });
     }
@@ -173,7 +173,7 @@ impl OpenMessage {
     /// Writes the numbers of a packed repeated field.
     fn write_packed(
         &mut self,
-        field: &FieldDescriptor,
+        field: &FieldSchema,
         mut packed: &[u8],
         out: &mut Vec<u8>,
     ) -> Result<(), MalformedResponse> {
@@ -181,15 +181,15 @@ impl OpenMessage {
             let (number, length) = read_varint(packed)?.ok_or(MalformedResponse)?;
             packed = &packed[length..];
             self.begin_value(field, out);
-            ResponseScalar::Number(number).write(&field.kind(), out)?;
+            ResponseScalar::Number(number).write(&field.kind, out)?;
         }
         Ok(())
     }
 
     /// Writes the punctuation and field name before a value. Omits the name if the field's array is
     /// already open.
-    fn begin_value(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) {
-        let continues = self.list == Some(field.number());
+    fn begin_value(&mut self, field: &FieldSchema, out: &mut Vec<u8>) {
+        let continues = self.list == Some(field.number);
         if !continues && self.list.take().is_some() {
             out.push(b']');
         }
@@ -199,11 +199,11 @@ impl OpenMessage {
         self.has_fields = true;
         if !continues {
             out.push(b'"');
-            out.extend_from_slice(field.name().as_bytes());
+            out.extend_from_slice(field.name.as_bytes());
             out.extend_from_slice(b"\":");
-            if field.is_list() {
+            if field.is_list {
                 out.push(b'[');
-                self.list = Some(field.number());
+                self.list = Some(field.number);
             }
         }
     }
@@ -265,26 +265,25 @@ impl ResponseScalar {
     }
 
     /// Returns whether this is the default value of `field`, which the JSON omits.
-    fn is_default_of(&self, field: &FieldDescriptor) -> bool {
+    fn is_default_of(&self, field: &FieldSchema) -> bool {
         let is_zero = match self {
             Self::Number(number) => *number == 0,
             Self::Bytes(bytes) => bytes.is_empty(),
         };
-        is_zero && !field.is_list() && !field.supports_presence()
+        is_zero && !field.is_list && field.oneof.is_none()
     }
 
     fn write(&self, kind: &Kind, out: &mut Vec<u8>) -> Result<(), MalformedResponse> {
         let written = match (self, kind) {
             (Self::Number(number), Kind::Bool) => write!(out, "{}", *number != 0),
             // 64-bit integers are quoted because many JSON parsers keep only 53 bits.
-            (Self::Number(number), Kind::Int32) => write!(out, "{}", *number as i32),
             (Self::Number(number), Kind::Uint32) => write!(out, "{}", *number as u32),
             (Self::Number(number), Kind::Int64) => write!(out, "\"{}\"", number.cast_signed()),
             (Self::Number(number), Kind::Uint64) => write!(out, "\"{number}\""),
             (Self::Number(number), Kind::Enum(values)) => {
                 let number = *number as i32;
-                match values.get_value(number) {
-                    Some(value) => write!(out, "\"{}\"", value.name()),
+                match values.iter().find(|(_, known)| *known == number) {
+                    Some((name, _)) => write!(out, "\"{name}\""),
                     None => write!(out, "{number}"),
                 }
             }

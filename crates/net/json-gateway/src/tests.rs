@@ -1,9 +1,6 @@
 //! Checks request and response conversion against results recorded from etcd 3.7.1.
 
-use std::collections::BTreeSet;
-
 use prost::Message as _;
-use prost_reflect::{Kind, MessageDescriptor};
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::compare::TargetUnion;
 use quoin_api::etcdserverpb::request_op::Request;
@@ -53,37 +50,9 @@ fn one<T: prost::Message + Default>(path: &str, text: &str) -> T {
     T::decode(&request[..]).expect("the encoded request decodes")
 }
 
-/// Every method uses only field types that the converters support.
 #[test]
-fn every_method_uses_only_supported_field_types() {
-    fn check(message: &MessageDescriptor, seen: &mut BTreeSet<String>) {
-        if !seen.insert(message.full_name().to_owned()) {
-            return;
-        }
-        for field in message.fields() {
-            let is_known = match field.kind() {
-                Kind::Message(inner) => {
-                    check(&inner, seen);
-                    !field.is_map()
-                }
-                Kind::Bool
-                | Kind::Int32
-                | Kind::Int64
-                | Kind::Uint32
-                | Kind::Uint64
-                | Kind::Enum(_)
-                | Kind::String
-                | Kind::Bytes => true,
-                _ => false,
-            };
-            assert!(is_known, "{} has an unsupported type", field.full_name());
-        }
-    }
+fn routes_lead_to_their_methods() {
     assert_eq!(GatewayMethod::all().count(), 59);
-    for (_, method) in GatewayMethod::all() {
-        check(&method.request, &mut BTreeSet::new());
-        check(&method.response, &mut BTreeSet::new());
-    }
     assert_eq!(method("kv/lease/revoke").grpc_path(), "/etcdserverpb.Lease/LeaseRevoke");
     let flows = ["kv/put", "election/observe", "watch"].map(|path| method(path).streaming());
     assert_eq!(flows, [Streaming::Unary, Streaming::Server, Streaming::Bidi]);
