@@ -45,7 +45,7 @@ const VARYING: &[&str] = &[
 /// Methods whose success changes the member so that the next case needs a fresh one.
 const LASTING: [&str; 4] = ["MemberAdd", "Alarm", "Downgrade", "AuthEnable"];
 /// Intentional differences from etcd, as (part of the case name, part of quoin's error). Each is
-/// listed in `docs/differences.md`.
+/// listed in `api/differences.txt` or `cluster/differences.txt`.
 const INTENDED: &[(&str, &str)] = &[
     ("MemberUpdate empty", BAD_URLS),
     ("MemberUpdate peerURLs=''", BAD_URLS),

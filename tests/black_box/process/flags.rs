@@ -37,7 +37,7 @@ const VALUES: [&str; 14] = [
 ];
 /// Flags left out of the table: they print help or the version and exit, or the test sets them.
 const SKIPPED_FLAGS: [&str; 4] = ["data-dir", "help", "h", "version"];
-/// Flags whose results differ on purpose: `docs/differences.md` explains a different message, or
+/// Flags whose results differ on purpose: `differences.txt` explains a different message, or
 /// quoin rejects an invalid value earlier than etcd does.
 const INTENDED: [&str; 2] = ["auth-token", "log-level"];
 

@@ -1,7 +1,7 @@
 //! Tests failing and unusual startups: the exit code and the logged messages.
 //!
 //! The expected results come from etcd 3.7.1, and every case also runs against the reference etcd.
-//! Intended differences are in `docs/differences.md`, and have no case here.
+//! Intended differences are in `docs/differences.md` and `differences.txt`, and have no case here.
 
 use std::fs;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -32,7 +32,7 @@ struct Start {
     descriptors: Option<u32>,
     end: StartupResult,
     expected_log: &'static [&'static str],
-    /// What quoin logs instead, if it has its own wording.
+    /// The text that quoin logs instead, if it has its own wording.
     own_log: Option<&'static str>,
 }
 

@@ -214,7 +214,7 @@ fn draw(rng: &mut Rng, is_odd: bool) -> (&'static str, String) {
         }
         7 | 8 => ("kv/txn", txn(rng, is_odd, 0)),
         9 => ("lease/grant", format!("{{\"TTL\":1000,{}", &object(rng, &lease, false)[1..])),
-        // The response to a malformed keep-alive differs from etcd's. See `docs/differences.md`.
+        // The response to a malformed keep-alive differs from etcd's. See `differences.txt`.
         10 if rng.chance(50) => ("lease/keepalive", object(rng, &lease, false)),
         10 => {
             let path = *rng.pick(&["lease/timetolive", "kv/lease/timetolive"]);

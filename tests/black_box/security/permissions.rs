@@ -64,7 +64,7 @@ const REFUSALS: [(char, &str); 15] = [
     ),
 ];
 
-/// Rows where quoin differs from etcd on purpose. See `docs/differences.md`.
+/// Rows where quoin differs from etcd on purpose. See `differences.txt`.
 const INTENDED: [(&str, &str); 1] =
     [("observe ke", "observe ke                   + ET+d+dT+ ET+d+OO+ d++g+ OK")];
 

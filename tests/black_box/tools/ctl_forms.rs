@@ -1,7 +1,7 @@
 //! Runs every upstream `etcdctl` command in every output format, with all four combinations of tool
 //! (upstream, quoin) and server (upstream, quoin). All four must print the same.
 //!
-//! Intentional differences are listed in `docs/differences.md` and are not tested here.
+//! Intended differences are in `docs/differences.md` and `differences.txt`, and have no case here.
 
 use std::path::Path;
 
