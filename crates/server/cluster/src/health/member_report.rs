@@ -28,7 +28,8 @@ pub struct MemberReport {
     /// Whether its data has come from etcd. A member that joins later learns that from its peers.
     #[serde(default)]
     pub(crate) is_from_etcd: bool,
-    /// Whether its disk budget is under pressure. A header carries this.
+    /// Whether its disk budget is under pressure, which prevents its promotion. The header
+    /// `X-Quoin-Lacks-Space` carries this.
     #[serde(skip)]
     pub(crate) lacks_space: bool,
 }
