@@ -104,7 +104,9 @@ fn check_edges(metadata: &Value, table: &Table) -> Result<Vec<Finding>, String> 
 fn check_logs(texts: &BTreeMap<String, String>) -> Vec<Finding> {
     let sources = texts.iter().filter(|(path, _)| logs::is_source(path));
     let sources = sources.map(|(path, text)| (path.clone(), text.clone())).collect();
-    logs::check(texts.get(logs::PAGE).map_or("", String::as_str), &sources)
+    let page = texts.get(logs::PAGE).map_or("", String::as_str);
+    let list = texts.get(logs::LIST).map_or("", String::as_str);
+    logs::check(page, list, &sources)
 }
 
 /// Applies the rules with per-crate allowances (see `ratchet`) to all Rust files.
