@@ -6,6 +6,10 @@
 //! request against the union of the key ranges of the user's roles. The `quoin-auth` crate verifies
 //! passwords and issues tokens on the member that serves the client.
 //!
+//! Several of etcd's advisories come from handlers that checked another form of a request than they
+//! executed, so all checks are here, on the decoded request. Writes are checked when they are
+//! applied: before the proposal, a lagging member could deny a permission that was just granted.
+//!
 //! Invariants:
 //! - A role's cached ranges match its permissions. Nothing is cached per user, so the cost of
 //!   changing a role is independent of the number of users.

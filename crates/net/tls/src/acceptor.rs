@@ -8,6 +8,8 @@
 //!   Other tasks run in between, however many clients connect at once.
 //! - A client that disconnects leaves the queue for signatures. Otherwise, once the wait exceeds
 //!   the clients' timeout, their retries would keep the queue full and no handshake would succeed.
+//!
+//! A thread pool would let a burst of new clients occupy every core.
 
 use std::io;
 use std::net::SocketAddr;

@@ -3,6 +3,8 @@
 //!
 //! A legitimate handshake takes milliseconds. Without eviction, clients that stall in the middle of
 //! a handshake could hold all permits until they time out and lock out every other client.
+//! A limit per address would fail behind a gateway and with IPv6, and a rate limit would delay the
+//! clients that reconnect after an outage.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,9 @@
 //!
 //! rustls infers an application's default provider only if exactly one is compiled in, and panics
 //! otherwise. A library must therefore let the application choose. Only this module names one.
+//!
+//! The programs use `aws-lc-rs`. `ring` lacks P-521, ML-DSA, unusual RSA sizes and EC keys without
+//! a public point, and OpenSSL would add a system dependency and `unsafe` bindings.
 
 use rustls::NamedGroup;
 use rustls::crypto::{CryptoProvider, SupportedKxGroup};

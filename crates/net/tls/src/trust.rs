@@ -12,6 +12,10 @@
 //! | with name constraints or policies | checked by `constraints` and `policies` |
 //! | CA that is expired, may not sign, or has another key usage | its signatures are rejected |
 //!
+//! For a CA leaf or version 1, webpki gets a normalized certificate, but the signature is always
+//! verified over the original bytes. Upstream has declined these rules. Path building stays in
+//! webpki, because name constraints and search bounds are easy to get wrong.
+//!
 //! See `certificate_rules` for name allowlists and revocation, and `verifier` for host name checks.
 
 use std::fmt;

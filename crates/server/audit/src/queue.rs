@@ -2,6 +2,9 @@
 //!
 //! The mutex determines the order of the lines. It is held only to read the clock and copy one
 //! line.
+//!
+//! The serving thread formats each line. Per-thread buffers would need merging, formatting on the
+//! writer's thread would keep values in memory, and the logger makes a system call per line.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -13,6 +13,8 @@
 //!
 //! Tokens from etcd or another issuer are accepted if they are signed with the configured key. They
 //! lack `quoin_credential`, so any change invalidates them, as in etcd.
+//!
+//! The `jsonwebtoken` crate lacks ES512, which etcd supports, so `aws-lc-rs` is used directly.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

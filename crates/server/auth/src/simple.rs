@@ -4,6 +4,8 @@
 //! so all members learn it. The index is that of the preceding entry, and lets a lagging member
 //! detect that it must wait for apply.
 //!
+//! Tokens are not replicated state: each use extends a token's lifetime, and would need an entry.
+//!
 //! Invariant: the number of tokens is bounded. At the limit, tokens are evicted and their clients
 //! must authenticate again.
 

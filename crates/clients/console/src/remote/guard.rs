@@ -5,6 +5,8 @@
 //! | a site that uses DNS rebinding | `Host` must be an IP address or `localhost` |
 //! | a site that sends cross-origin requests | `Origin` must be this server; no CORS headers |
 //! | both of these, and other local users | a random secret in a header |
+//!
+//! The secret is not a cookie, because browsers send cookies to every port of a host.
 
 use std::io;
 use std::net::IpAddr;
