@@ -11,6 +11,16 @@
 //! - No short log votes before every silent voter has had time to start.
 //! - Short logs start in turn, the most recent one first, until a quorum works. The election then
 //!   needs all of their votes, so the most recent log wins.
+//!
+//! Without a healthy majority, a member starts on its short log after this delay:
+//!
+//! | the other voters | delay |
+//! |---|---|
+//! | too few respond for any quorum | it keeps waiting |
+//! | a quorum needs this member, and all respond | none |
+//! | a quorum needs it, and silent voters could complete a quorum of intact logs | 30 s |
+//! | a quorum needs it, and the silent voters could not | 5 s |
+//! | enough respond to form a quorum without it | 60 s, plus 30 s for each more recent short log |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

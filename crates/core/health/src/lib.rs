@@ -5,6 +5,17 @@
 //! that a failover needs. Every report of health, the membership checks and autopilot use it.
 //!
 //! Invariant: if [`Assessment::tolerance`] is n, writes continue after any n voters fail.
+//!
+//! With the default election timeout, an impairment shows within these times. The leader's metrics
+//! can be another 4 s late.
+//!
+//! | impairment | noticed within |
+//! |---|---|
+//! | cut off, lagging | 2 s |
+//! | conceded | 4 s |
+//! | diverged | `--state-check-interval`, plus 4 s |
+//! | partitioned | 5 s, or two probes 4 s apart if the voter's streams stay open |
+//! | stalled disk | 7 s, because an idle member syncs a small file every 5 s |
 
 mod evidence;
 mod service;

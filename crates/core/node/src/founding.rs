@@ -8,6 +8,18 @@
 //!   the permission. A majority is not enough, because their files may have been installed again.
 //! - A node does not vote under an ID that is known to have had a log, while a silent voter may
 //!   hold entries that this log had too.
+//!
+//! With `--found-once` and no permission to found a cluster, their responses decide:
+//!
+//! | the other members | the node |
+//! |---|---|
+//! | do not list it | waits for `member add` |
+//! | list it as not started | joins |
+//! | list it as started, and have a quorum without it | is rebuilt under its old ID |
+//! | have no quorum, or do not respond | waits |
+//!
+//! The permission is a file in the data directory, so a member whose `data-dir` changes before its
+//! first start needs `etcdutl cluster found` again.
 
 use quoin_api::history::HistoryId;
 use quoin_api::replica::is_replica_id;

@@ -15,6 +15,9 @@
 //! | discarding entries from memory, since backfill reads them from the WAL | `retention` |
 //! | checkpoints, with their lineage, `.snap` files, member list and values in the WAL | here |
 //! | `member/snap/db`, backups, the times of revisions, and markers | `runtime::log_barrier` |
+//!
+//! A read replica that a follower feeds waits for its own disk until it falls back to the leader.
+//! Under a leader that runs etcd, a follower gets at most 512 messages ahead of its disk.
 
 use crate::node::Node;
 use crate::unwritten::UNWRITTEN_DIVISOR;

@@ -19,6 +19,7 @@
 //! the refill completes.
 //!
 //! A read replica skips the first step; see [`replica_reset`](crate::replica_reset).
+//! Any other learner takes all three steps, because its lost log may have held its promotion.
 //!
 //! Detecting corruption and deciding to discard the log are the driver's job.
 

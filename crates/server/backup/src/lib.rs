@@ -20,6 +20,16 @@
 //!
 //! The caller provides access to the server ([`BackupSource`]) and sets the membership of a
 //! restored cluster.
+//!
+//! To measure the effect on throughput, compare the server with a wrapper that enables backups:
+//!
+//! ```text
+//! printf '#!/bin/sh\nexec %s "$@" --backup-to file://%s\n' \
+//!     "$PWD/target/release/etcd" "$(mktemp -d)" > target/etcd-with-backup
+//! chmod +x target/etcd-with-backup
+//! cargo xtask bench compare --reference target/release/etcd --ours target/etcd-with-backup \
+//!     --workloads put --loads 8x1,100x10 --seconds 6
+//! ```
 
 mod ancestry;
 mod batch;

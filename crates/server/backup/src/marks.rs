@@ -3,6 +3,10 @@
 //! Invariants:
 //! - Consecutive marks have different indexes.
 //! - A queue holds at most [`MARKS_MAX`] marks.
+//!
+//! A member takes a linearizable read five times per second for its marks. On a slow disk, their
+//! times are uncertain by about four syncs. With syncs of over a second, a restore needs a revision
+//! or another member's timeline.
 
 use std::collections::VecDeque;
 

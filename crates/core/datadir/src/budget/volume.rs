@@ -7,6 +7,9 @@
 //! Invariants:
 //! - After such a refusal, the volume has no headroom until a probe has shown some.
 //! - A probe runs under the lock of the reserve, and no write fails because a probe has the space.
+//!
+//! A hidden limit is not stored. After each start, the first write that reaches it causes a brief
+//! lack of space, even if removing the optional files frees enough.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,11 @@
 //! The free space of a volume, and space that is allocated in advance.
+//!
+//! Root's free space includes the blocks that ext4 reserves for root, but not those that `tune2fs`
+//! reserves for another user or group.
+//!
+//! On btrfs, overwrites need new blocks, so a few hundred deletes use up a reserve while another
+//! process takes every freed block. At the quota of a subvolume, such a process can also take the 1
+//! MB that is held for shrinking the reserve. The member then withdraws until 2 MB are free.
 
 use std::fs;
 use std::io;

@@ -2,6 +2,8 @@
 //!
 //! The voter replaces the record with the same bytes, by compare-and-swap. A read would not notice
 //! a full disk or read-only credentials.
+//!
+//! In a bucket with SSE-KMS, this write can make a concurrent failover repeat a request.
 
 use std::sync::Arc;
 use std::time::Duration;
