@@ -16,8 +16,8 @@
 //! Trailing whitespace, and blank lines at the start and end of a block, are ignored.
 //!
 //! Each session runs in its own directory, laid out like a built checkout with the binaries in
-//! `target/release`. Pages use fixed ports, so a session gets its own network namespace when run as
-//! root. All its processes are killed when it is dropped.
+//! `target/release` and the scripts of `contrib/examples`. Pages use fixed ports, so a session gets
+//! its own network namespace when run as root. All its processes are killed when it is dropped.
 
 mod hosts;
 mod matching;

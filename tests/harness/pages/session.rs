@@ -145,8 +145,12 @@ fn lock_fixed_ports() -> std::io::Result<File> {
     Ok(file)
 }
 
-/// Lays out `dir` like a built checkout, with symlinks in `target/release`.
+/// Lays out `dir` like a built checkout, with symlinks for the examples and in `target/release`.
 fn lay_out(dir: &Path, programs: &Programs) -> std::io::Result<()> {
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../contrib/examples");
+    std::fs::create_dir_all(dir.join("contrib"))?;
+    symlink(examples, dir.join("contrib/examples"))?;
+
     let release = dir.join("target/release");
     std::fs::create_dir_all(&release)?;
     for (name, program) in &programs.built {
