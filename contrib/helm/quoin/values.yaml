@@ -11,7 +11,8 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# The prefix of all object names. The default is RELEASE-quoin. Never change it after the install.
+# The prefix of all object names. The default is RELEASE-quoin, or RELEASE if that contains "quoin".
+# To change either of these two values after the install, restore a backup into a new release.
 fullnameOverride: ""
 clusterDomain: cluster.local
 
@@ -26,25 +27,36 @@ clusterState: auto
 repairRevision: 0
 
 persistence:
-  # An upgrade that raises this fails, and prints the commands to run first.
+  # An upgrade that raises this fails, and prints the commands to run first. It cannot shrink.
   size: 8Gi
-  # Empty selects the default class.
+  # Empty selects the default class. To change it, restore a backup into a new release.
   storageClass: ""
 
 auth:
-  # Enables authentication when the cluster is founded.
+  # Enables authentication when the cluster is founded. To enable it later, add the user root, run
+  # `etcdctl auth enable`, and set existingSecret. Clearing this does not disable authentication.
   enabled: true
-  # The first password of root. Empty generates one.
+  # The first password of root. Empty generates one. To change it, run `etcdctl user passwd root`
+  # and use existingSecret instead. Do not edit the Secret NAME-auth, because rollbacks revert it.
+  # If that Secret is lost, supply the old password.
   rootPassword: ""
   # A Secret that holds the password instead.
   existingSecret: ""
   existingSecretKey: password
 
 # A source is none, generated (by Helm), certManager or existingSecret. An existing Secret has the
-# keys tls.crt, tls.key and ca.crt.
+# keys tls.crt, tls.key and ca.crt. Generated certificates are created once, for ten years.
+#
+# Your own certificates must cover *.NAME-headless.NAMESPACE.svc.cluster.local, and the server's
+# also the names that clients use. Peer certificates need both server and client usage. Because your
+# CA may be shared, members check a peer's address against its certificate. To avoid a reverse DNS
+# lookup for that, also add the name without "*.".
 tls:
   peer:
     # With none, any pod that reaches the peer port can join the cluster and read all data.
+    # An upgrade can change the source only to an existingSecret with the same CA. Otherwise,
+    # uninstall and install again without restore, which interrupts service. If that changes the
+    # scheme of the witness's URL, run `etcdctl witness set`.
     source: generated
     existingSecret: ""
   client:
@@ -85,11 +97,13 @@ restore:
   existingClaim: ""
 
 readReplicas:
+  # They serve behind the Service NAME-replica. After lowering this, run `etcdctl member remove`.
   count: 0
 
 # A witness lets half of an even number of voters continue. Set either deploy or url.
 witness:
-  # Runs a witness pod on a node that has no member.
+  # Runs a witness pod on a node that has no member. To keep the members on separate nodes too, set
+  # topologySpread.nodes to DoNotSchedule.
   deploy: false
   # s3://bucket/path, or the URL of another witness.
   url: ""
@@ -107,9 +121,11 @@ podDisruptionBudget:
 
 monitoring:
   # These two need the Prometheus operator. The alerts cover all clusters, so enable them once.
+  # The job is NAMESPACE/NAME, plus "/etcd" unless that contains "etcd", so that etcd's standard
+  # alerts and dashboard select it. Those count read replicas as members.
   serviceMonitor: false
   alerts: false
-  # A ConfigMap for Grafana's dashboard sidecar.
+  # A ConfigMap for Grafana's dashboard sidecar. The dashboard covers all clusters too.
   dashboard: false
   # Labels by which Prometheus selects the ServiceMonitor and the alerts.
   labels: {}
@@ -118,6 +134,8 @@ monitoring:
 extraArgs: []
 # These also apply to the restore job. Use them for the AWS_* variables.
 extraEnv: []
+# The chart overrides ETCD_FORCE_NEW_CLUSTER, ETCD_READ_REPLICA, ETCD_CONFIG_FILE and ETCD_WAL_DIR.
+# The server logs a harmless "unrecognized environment variable" for the last two.
 extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -148,3 +166,18 @@ topologySpread:
 # How long a restarted pod must be ready before a rolling upgrade stops the next one. Kubernetes
 # before 1.34 ignores it for these pods.
 minReadySeconds: 10
+
+# The values of Bitnami's chart translate as follows:
+#
+#   replicaCount (default 1)                      replicaCount (default 3)
+#   image.registry                                part of image.repository
+#   auth.rbac.create                              auth.enabled
+#   auth.rbac.rootPassword, .existingSecret       auth.rootPassword, .existingSecret
+#   auth.rbac.existingSecretPasswordKey           auth.existingSecretKey
+#   auth.client, auth.peer                        tls.client, tls.peer
+#   cert.pem and key.pem in their Secrets         tls.crt and tls.key
+#   auth.token (JWT)                              simple tokens, or --auth-token and extraVolumes
+#   autoCompaction*, logLevel, configuration      extraArgs
+#   extraEnvVars*                                 extraEnv, extraEnvFrom
+#   disasterRecovery                              backup; restores are never automatic
+#   initialClusterToken, preUpgradeJob, defrag    not needed

@@ -5,6 +5,9 @@
 //!   doing so.
 //! - A caller cannot consume the allowance of a prefix for which it has no permission.
 //!
+//! While any limit exists, permissions are also checked before a write is proposed. That check sees
+//! a new permission only once this member has applied it.
+//!
 //! See `limiter` for loading rules and measuring sizes, and `quoin_limits` for the accounting.
 
 use std::time::{Duration, Instant};

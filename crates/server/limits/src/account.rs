@@ -1,7 +1,10 @@
 //! Tracks one subject's usage against its limit, as seen by this member.
 //!
 //! The size is the last measurement plus reserved growth that the measurement may not include.
-//! Deletions, and writes that other members admit, appear only in the next measurement.
+//! Deletions, and writes that other members admit, appear only in the next measurement. So `n`
+//! members can exceed a size limit by `n - 1` times the free capacity that they last measured. A
+//! write can also exceed it if its key shrinks while it is in flight, or if it commits after its
+//! timeout.
 //!
 //! Invariant: growth stays reserved until a measurement that started after its write completed.
 

@@ -1,4 +1,4 @@
-// The format of a limit, which is a key; see docs/reference/limits.md.
+// The format of a limit, which is a key; see docs/guides/tenants.md.
 
 import { label } from "../bytes.js";
 import * as format from "../format.js";
