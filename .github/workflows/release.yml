@@ -147,4 +147,4 @@ jobs:
             flags+=(--prerelease)
           fi
           gh release create "$GITHUB_REF_NAME" "${flags[@]}" \
-            --notes "CHANGELOG.md lists the changes, and docs/guides/upgrade.md the upgrade steps." ./*
+            --notes "CHANGELOG.md lists the changes and the upgrade steps." ./*

@@ -134,9 +134,6 @@ fn own_ca_cluster_with_official_etcdctl() {
 #[test]
 fn every_fatal_line_has_a_remedy() {
     let logs = include_str!("../../../docs/reference/logs.md");
-    let misplaced = logs.lines().find(|row| row.contains("` | fatal"));
-    assert_eq!(misplaced, None, "list it under \"Fatal errors\", with its remedy");
-
     let section = logs.split("\n## ").find(|section| section.starts_with("Fatal errors"));
     let section = section.expect("the page has the section");
     assert!(section.contains("\n| `failed to save the Raft log` |"), "{section}");

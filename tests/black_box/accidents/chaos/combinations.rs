@@ -1,6 +1,9 @@
 //! Draws a layout, a workload, and rounds of faults and operator actions from one seed.
 //!
 //! `CHAOS_SEEDS` lists seeds and ranges, such as `0..200`. `CHAOS_JOBS` seeds run at once.
+//!
+//! To test the checks, run seeds 4, 6, 9, 13, 44, 75, 127 and 169 with the programs of 674a663.
+//! Each exposes a fault, though not in every run, because a seed does not determine who leads.
 
 use std::time::Duration;
 
