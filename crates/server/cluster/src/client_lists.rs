@@ -31,6 +31,11 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 pub type LocalClients =
     Arc<dyn Fn(ClientsRequest) -> BoxFuture<'static, Result<ClientsResponse, Error>> + Send + Sync>;
 
+/// The reason why a member's list is unknown.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", explain(.0))]
+pub struct ClientListError(#[source] PeerError);
+
 /// Asks the members for their clients.
 #[derive(Clone)]
 pub struct ClientLists {
@@ -60,12 +65,12 @@ impl ClientLists {
     pub async fn of_peers(
         &self,
         request: &ClientsRequest,
-    ) -> Vec<(Member, Result<ClientsResponse, String>)> {
+    ) -> Vec<(Member, Result<ClientsResponse, ClientListError>)> {
         let mut peers: Vec<Member> = self.member.view().membership().members().cloned().collect();
         peers.retain(|peer| peer.id != self.member.id);
 
         let lists = join_all(peers.iter().map(|peer| self.ask(peer, request))).await;
-        let lists = lists.into_iter().map(|list| list.map_err(|error| explain(&error)));
+        let lists = lists.into_iter().map(|list| list.map_err(ClientListError));
         peers.into_iter().zip(lists).collect()
     }
 

@@ -34,7 +34,7 @@ pub mod wall_clock;
 pub mod witness;
 
 pub use background::ClusterTasks;
-pub use client_lists::{ClientLists, LocalClients};
+pub use client_lists::{ClientListError, ClientLists, LocalClients};
 pub use health::assessment::{HealthMonitor, assess_reports};
 pub use health::evidence::EvidenceSources;
 pub use health::member_report::MemberReport;

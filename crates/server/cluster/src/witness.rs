@@ -23,7 +23,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use status::Observations;
-pub use status::{WitnessError, WitnessState, WitnessStatus};
+pub use status::{WitnessError, WitnessRecordError, WitnessState, WitnessStatus};
 
 /// Maximum number of requests in flight. Further ones are dropped, and Raft repeats them.
 const REQUESTS_MAX: usize = 32;
@@ -84,12 +84,11 @@ impl WitnessClient {
         &self,
         url: &str,
         request: &WitnessRequest,
-    ) -> Result<Option<WitnessResponse>, String> {
+    ) -> Result<Option<WitnessResponse>, WitnessRecordError> {
         let store = self.store(url)?;
         let name = self.record_name(request.name);
         for _ in 0..ATTEMPTS_MAX {
-            let stored = store.read(&name).await.map_err(|error| error.to_string())?;
-            let Some((bytes, version)) = stored else { return Ok(None) };
+            let Some((bytes, version)) = store.read(&name).await? else { return Ok(None) };
             let Some(before) = record::decode(&bytes)? else { return Ok(None) };
 
             let response = before.respond(request.clone());
@@ -98,22 +97,22 @@ impl WitnessClient {
             }
 
             let written = store.write(&name, record::encode(&response.record), Some(&version));
-            if written.await.map_err(|error| error.to_string())? {
+            if written.await? {
                 return Ok(Some(response));
             }
         }
-        Err("the record keeps changing".to_owned())
+        Err(WitnessRecordError::Contended)
     }
 
     /// Returns a client for the witness's storage at `url`, which is S3 or an `etcd witness`
     /// server.
-    fn store(&self, url: &str) -> Result<Store, String> {
+    fn store(&self, url: &str) -> Result<Store, quoin_witness::Error> {
         let mut cached = self.store.lock();
         if let Some((_, store)) = cached.as_ref().filter(|(cached, _)| cached == url) {
             return Ok(store.clone());
         }
 
-        let store = Store::open(url, self.dialer.clone()).map_err(|error| error.to_string())?;
+        let store = Store::open(url, self.dialer.clone())?;
         *cached = Some((url.to_owned(), store.clone()));
         Ok(store)
     }

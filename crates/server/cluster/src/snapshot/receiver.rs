@@ -3,6 +3,7 @@
 //! Invariant: only the holder of the single permit touches the files of a transfer. The permit is
 //! held until the transfer fails, the log records the snapshot, or Raft rejects it.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use quoin_api::raftpb;
 use quoin_datadir::budget::{Budget, Writer};
 use quoin_log as log;
 use quoin_metrics::Direction;
-use quoin_node::wire;
+use quoin_node::wire::{self, WireError};
 use quoin_peer::{SnapshotBody, SnapshotForm, SnapshotOffer};
 use quoin_raft::Body;
 use quoin_runtime::{Input, NodeHandle};
@@ -23,7 +24,7 @@ use quoin_store::{
 };
 use quoin_vfs::FileSystem;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::{AbortHandle, JoinError, spawn_blocking};
 
 /// Capacity of the channel to the disk, in chunks.
 const QUEUED_CHUNKS: usize = 16;
@@ -51,6 +52,29 @@ pub(crate) struct SnapshotReceiver {
     expiry: Mutex<Option<AbortHandle>>,
     /// When a snapshot last did not fit, and the allowance that it had.
     full: Mutex<Option<(Instant, u64)>>,
+}
+
+/// The reason why a snapshot did not reach the consensus thread.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotReceiveError {
+    #[error("another snapshot is being received")]
+    Busy,
+    #[error("the disk has no space for a snapshot")]
+    NoSpace,
+    #[error(transparent)]
+    Header(#[from] WireError),
+    #[error("the snapshot transfer has no snapshot message")]
+    NoSnapshot,
+    #[error(transparent)]
+    Body(#[from] io::Error),
+    #[error("the snapshot transfer was aborted")]
+    Aborted,
+    #[error(transparent)]
+    Store(#[from] ReceiveError),
+    #[error(transparent)]
+    Task(#[from] JoinError),
+    #[error(transparent)]
+    Input(#[from] quoin_api::error::Error),
 }
 
 /// An item of an incoming snapshot stream.
@@ -102,16 +126,16 @@ impl SnapshotReceiver {
         member: Arc<NodeHandle>,
         header: raftpb::Message,
         body: SnapshotBody,
-    ) -> Result<(), String> {
+    ) -> Result<(), SnapshotReceiveError> {
         let permit = Arc::clone(&self.permit).try_acquire_owned();
-        let permit = permit.map_err(|_| "another snapshot is being received".to_owned())?;
+        let permit = permit.map_err(|_| SnapshotReceiveError::Busy)?;
         if self.lacks_space() {
-            return Err("the disk has no space for a snapshot".to_owned());
+            return Err(SnapshotReceiveError::NoSpace);
         }
 
-        let message = wire::decode(header).map_err(|error| error.to_string())?;
+        let message = wire::decode(header)?;
         let Body::Snapshot(snapshot) = &message.body else {
-            return Err("the snapshot transfer has no snapshot message".to_owned());
+            return Err(SnapshotReceiveError::NoSnapshot);
         };
         // This member keeps its v2 store if an etcd leader has dropped the snapshot's.
         let local_v2 = Some(member.view().v2().clone());
@@ -129,7 +153,7 @@ impl SnapshotReceiver {
         member.metrics.disk.received_save.observe(started.elapsed());
         if let Err(error) = member.input(Input::Snapshot(message, Box::new(store))) {
             id.discard(self.fs.as_ref(), &self.dir);
-            return Err(error.to_string());
+            return Err(error.into());
         }
         // `settled` returns the permit.
         permit.forget();
@@ -145,7 +169,7 @@ impl SnapshotReceiver {
         mut body: SnapshotBody,
         announced: AnnouncedSnapshot,
         permit: OwnedSemaphorePermit,
-    ) -> Result<(Store, OwnedSemaphorePermit), String> {
+    ) -> Result<(Store, OwnedSemaphorePermit), SnapshotReceiveError> {
         let (sender, items) = mpsc::channel(QUEUED_CHUNKS);
         let form = body.form();
         let writer = spawn_blocking(move || {
@@ -160,7 +184,7 @@ impl SnapshotReceiver {
             written.map(|loaded| loaded.map(|loaded| (loaded.store, permit)))
         });
 
-        while let Some(chunk) = body.next_chunk().await.map_err(|error| error.to_string())? {
+        while let Some(chunk) = body.next_chunk().await? {
             // The writer failed. Its error is returned below.
             if sender.send(SnapshotItem::Chunk(chunk)).await.is_err() {
                 break;
@@ -168,9 +192,7 @@ impl SnapshotReceiver {
         }
         sender.send(SnapshotItem::End).await.ok();
 
-        let written = writer.await.map_err(|error| error.to_string())?;
-        let store = written.map_err(|error| error.to_string())?;
-        store.ok_or_else(|| "the snapshot transfer was aborted".to_owned())
+        writer.await??.ok_or(SnapshotReceiveError::Aborted)
     }
 
     /// Spools a database and converts it, as startup does with an etcd database. Returns `None` if

@@ -272,6 +272,8 @@ impl Display for PeerError {
     }
 }
 
+impl std::error::Error for PeerError {}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use http::Response;

@@ -357,7 +357,8 @@ impl Inbound for Peers {
         header: raftpb::Message,
         body: SnapshotBody,
     ) -> BoxFuture<Result<(), String>> {
-        Box::pin(Arc::clone(&self.snapshots).receive(Arc::clone(&self.member), header, body))
+        let received = Arc::clone(&self.snapshots).receive(Arc::clone(&self.member), header, body);
+        Box::pin(async move { received.await.map_err(|error| error.to_string()) })
     }
 
     /// Returns whether this member can receive a snapshot now, and where a transfer resumes.

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use quoin_raft::{EntryId, Grant, Index, NodeId, Term, WitnessPosition, WitnessRecord};
 use serde::{Deserialize, Serialize};
 
+use super::status::WitnessRecordError;
+
 const VERSION: u32 = 1;
 const TOMBSTONE: &[u8] = br#"{"version":2,"retired":true}"#;
 
@@ -57,14 +59,14 @@ pub(super) fn encode(record: &WitnessRecord) -> Bytes {
 }
 
 /// Returns `None` for a corrupt record, and an error for one that a newer release wrote.
-pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Option<WitnessRecord>, WitnessRecordError> {
     if bytes == TOMBSTONE {
         return Ok(Some(WitnessRecord::tombstone()));
     }
     if let Ok(Header { version }) = serde_json::from_slice(bytes)
         && version > VERSION
     {
-        return Err(format!("the record has the unknown version {version}"));
+        return Err(WitnessRecordError::UnknownVersion(version));
     }
 
     let Ok(json) = serde_json::from_slice::<RecordJson>(bytes) else { return Ok(None) };
@@ -117,6 +119,6 @@ mod tests {
         {
             assert_eq!(decode(text.as_bytes()), Ok(None), "{text}");
         }
-        assert!(decode(br#"{"version":2}"#).is_err());
+        assert_eq!(decode(br#"{"version":2}"#), Err(WitnessRecordError::UnknownVersion(2)));
     }
 }

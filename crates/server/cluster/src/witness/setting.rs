@@ -15,10 +15,9 @@ use quoin_raft::WitnessRecord;
 use quoin_store::{MemberChange, Membership, Witness, WitnessChange};
 use tokio::time::sleep;
 
-use super::status::WitnessError;
+use super::status::{WitnessError, WitnessRecordError};
 use super::{RETRY_DELAY, WitnessClient, record};
 use crate::MemberChanges;
-use crate::transport::peer_http::PeerError;
 
 /// Interval at which a member checks whether the witness needs a record.
 pub(super) const CHECK_PERIOD: Duration = Duration::from_millis(250);
@@ -119,7 +118,7 @@ impl WitnessClient {
             self.create_record(url).await.map(Some)
         };
         let record = tokio::time::timeout(SETUP_TIMEOUT, created).await;
-        let record = record.unwrap_or_else(|_| Err(PeerError::TimedOut.to_string()));
+        let record = record.unwrap_or(Err(WitnessRecordError::TimedOut));
         let record = record.map_err(WitnessError::Unusable)?;
 
         let to = Some(Witness { url: url.to_owned(), record });
@@ -127,20 +126,19 @@ impl WitnessClient {
     }
 
     /// Tests on a scratch record that the store at `url` implements compare-and-swap correctly.
-    async fn verify(&self, url: &str) -> Result<(), String> {
+    async fn verify(&self, url: &str) -> Result<(), quoin_witness::Error> {
         let name = self.record_name(RandomState::new().hash_one(self.member.id));
-        self.store(url)?.verify(&format!("{name}-test")).await.map_err(|error| error.to_string())
+        self.store(url)?.verify(&format!("{name}-test")).await
     }
 
     /// Creates an empty witness record under a new random ID, and returns that ID.
-    async fn create_record(&self, url: &str) -> Result<u64, String> {
+    async fn create_record(&self, url: &str) -> Result<u64, WitnessRecordError> {
         let store = self.store(url)?;
         let id = RandomState::new().hash_one(self.member.id);
         let name = self.record_name(id);
 
-        let created = store.write(&name, record::encode(&WitnessRecord::default()), None).await;
-        let created = created.map_err(|error| error.to_string())?;
-        if created { Ok(id) } else { Err(format!("the record {name} already exists")) }
+        let created = store.write(&name, record::encode(&WitnessRecord::default()), None).await?;
+        if created { Ok(id) } else { Err(WitnessRecordError::Exists(name)) }
     }
 
     async fn propose(

@@ -39,24 +39,40 @@ pub struct WitnessStatus {
 }
 
 /// The reason why the witness was not changed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WitnessError {
     /// The change is invalid or unsafe. Nothing was proposed.
+    #[error("{0}")]
     Rejected(String),
     /// The store failed. Nothing was proposed.
-    Unusable(String),
+    #[error("unusable witness: {0}")]
+    Unusable(#[source] WitnessRecordError),
     /// The cluster did not commit the change in time, or at all.
+    #[error(transparent)]
     Cluster(Error),
 }
 
-impl std::fmt::Display for WitnessError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Rejected(reason) => f.write_str(reason),
-            Self::Unusable(reason) => write!(f, "unusable witness: {reason}"),
-            Self::Cluster(error) => error.fmt(f),
-        }
-    }
+/// An error from reading or writing the witness's record.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WitnessRecordError {
+    /// The store is unusable, or failed a request.
+    #[error(transparent)]
+    Store(#[from] quoin_witness::Error),
+    /// A newer release wrote the record, with this format version.
+    #[error("the record has the unknown version {0}")]
+    UnknownVersion(u32),
+    /// Every compare-and-swap of a request failed.
+    #[error("the record keeps changing")]
+    Contended,
+    /// The write check found the record missing or changing.
+    #[error("the record cannot be replaced")]
+    NotReplaced,
+    /// A record already has the name chosen for a new one.
+    #[error("the record {0} already exists")]
+    Exists(String),
+    /// Testing the store and creating the record took too long.
+    #[error("context deadline exceeded")]
+    TimedOut,
 }
 
 /// The outcomes of the latest requests.
@@ -68,8 +84,8 @@ pub(super) struct Observations {
     url: String,
     /// Why the record must be replaced.
     loss: Option<&'static str>,
-    read_error: Option<String>,
-    last_write: Option<Result<(), String>>,
+    read_error: Option<WitnessRecordError>,
+    last_write: Option<Result<(), WitnessRecordError>>,
     /// Whether a refused vote has been logged since the record last changed.
     has_logged_refusal: bool,
     /// Why the last attempt to create a record failed.
@@ -94,7 +110,8 @@ impl Observations {
 
         match self.error() {
             Some(error) if was_reachable => {
-                log::warn!("witness is unreachable", "url" => &self.url, "error" => error);
+                log::warn!("witness is unreachable", "url" => &self.url,
+                    "error" => error.to_string());
             }
             None if !was_reachable => log::info!("witness is reachable again", "url" => &self.url),
             Some(_) | None => {}
@@ -106,7 +123,7 @@ impl Observations {
     pub(super) fn observe_request(
         &mut self,
         request: &WitnessRequest,
-        outcome: &Result<Option<WitnessResponse>, String>,
+        outcome: &Result<Option<WitnessResponse>, WitnessRecordError>,
     ) {
         let response = match outcome {
             Ok(response) => response,
@@ -138,7 +155,7 @@ impl Observations {
         }
     }
 
-    pub(super) fn observe_write(&mut self, result: Result<(), String>) {
+    pub(super) fn observe_write(&mut self, result: Result<(), WitnessRecordError>) {
         self.last_write = Some(result);
     }
 
@@ -148,7 +165,7 @@ impl Observations {
 
     /// Returns why the witness counts as unreachable: the read error, or else the write error. The
     /// latter is ignored if the record is missing or retired, which is reported separately.
-    fn error(&self) -> Option<&String> {
+    fn error(&self) -> Option<&WitnessRecordError> {
         match &self.last_write {
             Some(Err(error)) if self.read_error.is_none() && self.loss.is_none() => Some(error),
             Some(_) | None => self.read_error.as_ref(),
@@ -209,8 +226,9 @@ impl Observations {
 
         let is_unusable = matches!(self.setup_error, Some(WitnessError::Unusable(_)));
         let setup_error = self.setup_error.as_ref().map(ToString::to_string);
+        let record_error = self.error().map(ToString::to_string);
 
-        let (state, error) = match (self.error(), &setup_error) {
+        let (state, error) = match (&record_error, &setup_error) {
             _ if !membership.can_tie() => (WitnessState::Unused, "the number of voters is odd"),
             (Some(error), _) if is_current => (WitnessState::Unreachable, error.as_str()),
             _ if has_written && loss.is_none() => (WitnessState::Ready, ""),

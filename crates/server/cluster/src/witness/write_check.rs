@@ -13,6 +13,7 @@ use quoin_witness::{Error, Store};
 use tokio::time::Instant;
 
 use super::setting::CHECK_PERIOD;
+use super::status::WitnessRecordError;
 use super::{ATTEMPTS_MAX, RETRY_DELAY, WitnessClient};
 
 /// The pause after a successful check.
@@ -53,15 +54,12 @@ impl WitnessClient {
 
     /// Proves write access by replacing the witness's record with the same bytes. A read would not
     /// notice a full disk or read-only credentials.
-    async fn check_write(&self, url: &str, name: u64) -> Result<(), String> {
+    async fn check_write(&self, url: &str, name: u64) -> Result<(), WitnessRecordError> {
         let store = self.store(url)?;
         let name = self.record_name(name);
         let scratch = format!("{name}-{:016x}", self.member.id);
-        match rewrite(&store, &name, &scratch).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err("the record cannot be replaced".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        let is_replaced = rewrite(&store, &name, &scratch).await?;
+        if is_replaced { Ok(()) } else { Err(WitnessRecordError::NotReplaced) }
     }
 }
 

@@ -39,7 +39,10 @@ pub(crate) async fn clients(
                 response.clients.extend(list.clients);
                 take_later_renewals(&mut response.claims, &list.claims);
             }
-            Err(reason) => response.unlisted.push(UnlistedMember { member: title(&peer), reason }),
+            Err(error) => {
+                let reason = error.to_string();
+                response.unlisted.push(UnlistedMember { member: title(&peer), reason });
+            }
         }
     }
 
