@@ -40,7 +40,7 @@ pub use health::evidence::EvidenceSources;
 pub use health::member_report::MemberReport;
 pub use health::member_states::{BackupProgress, MemberStates};
 pub use health::peer_view::PeerView;
-pub use integrity::corruption::CorruptionChecker;
+pub use integrity::corruption::{CorruptionChecker, InitialCheckError};
 pub use integrity::state_check::StateMonitor;
 pub use lease::LeaseRouter;
 pub use membership::changes::MemberChanges;

@@ -1,6 +1,7 @@
 //! The initial cluster membership, and settings derived from other settings.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,6 +22,11 @@ pub enum AutoCompaction {
     /// Keep this many of the most recent revisions.
     Revisions(i64),
 }
+
+/// This machine has no default route, and so no default host to advertise.
+#[derive(Debug, thiserror::Error)]
+#[error("could not find default route")]
+pub struct NoDefaultRoute;
 
 /// The initial members of a cluster: a map from name to peer URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,10 +57,10 @@ impl InitialCluster {
     ///
     /// Fails if a URL is malformed or no member matches. In the latter case, the message describes
     /// the last mismatch.
-    pub fn name_at(
+    pub fn name_at<E: Display>(
         &self,
         peer_urls: &[String],
-        mut resolve: impl FnMut(&Url) -> Result<String, String>,
+        mut resolve: impl FnMut(&Url) -> Result<String, E>,
     ) -> Result<&str, String> {
         let urls: Result<Vec<Url>, String> = peer_urls.iter().map(|url| Url::parse(url)).collect();
         let mut urls = urls?;
@@ -81,7 +87,7 @@ impl InitialCluster {
     }
 }
 
-impl std::fmt::Display for InitialCluster {
+impl Display for InitialCluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let member = |(name, urls): (&String, &Vec<Url>)| -> Vec<String> {
             urls.iter().map(|url| format!("{name}={url}")).collect()
@@ -110,9 +116,9 @@ impl Config {
     /// # Errors
     ///
     /// Returns etcd's error message for the failed check.
-    pub fn check_bootstrap(
+    pub fn check_bootstrap<E: Display>(
         &self,
-        resolve: impl FnMut(&Url) -> Result<String, String>,
+        resolve: impl FnMut(&Url) -> Result<String, E>,
     ) -> Result<InitialCluster, String> {
         let cluster = self.initial_cluster()?;
         let own = self.own_urls(&cluster)?;
@@ -147,10 +153,10 @@ impl Config {
         Ok(cluster)
     }
 
-    fn check_advertised(
+    fn check_advertised<E: Display>(
         &self,
         own: &[Url],
-        resolve: impl FnMut(&Url) -> Result<String, String>,
+        resolve: impl FnMut(&Url) -> Result<String, E>,
     ) -> Result<(), String> {
         let mut advertised = self.initial_advertise_peer_urls.clone();
         advertised.sort();
@@ -248,7 +254,7 @@ impl Config {
     /// - An empty data directory defaults to `<name>.etcd`.
     pub fn apply_derived_defaults(
         &mut self,
-        default_host: Result<String, String>,
+        default_host: Result<String, NoDefaultRoute>,
     ) -> Vec<LogRecord> {
         let mut notes = Vec::new();
         let default = Self::default();
@@ -289,7 +295,8 @@ impl Config {
             let host = host.to_owned();
             notes.push(record!(Info, "detected default host for advertise", "host" => host));
         }
-        if let Err(reason) = default_host {
+        if let Err(error) = default_host {
+            let reason = error.to_string();
             notes.push(record!(Info, "failed to detect default host", "error" => reason));
         }
 
@@ -376,10 +383,10 @@ fn advertise_default_host(advertised: &mut [Url], listening: &[Url], host: &str)
 }
 
 /// Checks that two sorted URL lists refer to the same endpoints, resolving host names if needed.
-fn check_same_endpoints(
+fn check_same_endpoints<E: Display>(
     left: &[Url],
     right: &[Url],
-    mut resolve: impl FnMut(&Url) -> Result<String, String>,
+    mut resolve: impl FnMut(&Url) -> Result<String, E>,
 ) -> Result<(), String> {
     if left.len() != right.len() {
         let quoted = |urls: &[Url]| {

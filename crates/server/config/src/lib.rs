@@ -36,7 +36,7 @@ mod value;
 pub mod version;
 
 pub use check::{ConfigCheck, ConfigProblem, ProblemSeverity};
-pub use cluster::{AutoCompaction, InitialCluster};
+pub use cluster::{AutoCompaction, InitialCluster, NoDefaultRoute};
 pub use env::{ROOT_PASSWORD_FILE_VARIABLE, ROOT_PASSWORD_VARIABLE};
 pub use gates::{Feature, FeatureGates};
 pub use help::{FlagDescription, USAGE, flag_descriptions};

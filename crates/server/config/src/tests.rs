@@ -957,7 +957,7 @@ fn peer_timeouts_have_a_minimum() {
 #[test]
 fn name_alone_bootstraps_a_single_member_cluster() {
     let mut given = config(&["--name=s1", "--initial-advertise-peer-urls=http://h:2,http://h:1"]);
-    let notes = given.apply_derived_defaults(Err("could not find default route".to_owned()));
+    let notes = given.apply_derived_defaults(Err(NoDefaultRoute));
     assert_eq!(given.initial_cluster, "s1=http://h:1,s1=http://h:2");
     assert_eq!(given.data_dir, "s1.etcd");
     let notes = ConfigLogRecords { early: notes, configured: Vec::new() };
@@ -1065,7 +1065,8 @@ fn initial_cluster_is_parsed_and_validated() {
         "--initial-cluster=default=http://alias:1",
         "--initial-advertise-peer-urls=http://10.0.0.1:1",
     ]);
-    assert!(alias.check_bootstrap(|url| Ok(format!("10.0.0.1:{}", url.port_text()))).is_ok());
+    let resolve = |url: &Url| Ok::<_, String>(format!("10.0.0.1:{}", url.port_text()));
+    assert!(alias.check_bootstrap(resolve).is_ok());
     let joins = config(&[
         "--initial-cluster=default=http://a:1,b=http://b:1",
         "--initial-cluster-state=existing",

@@ -52,7 +52,7 @@ use quoin_datadir::DataDir;
 use quoin_vfs::FileSystem;
 
 use self::context::BootContext;
-pub use self::error::BootError;
+pub use self::error::{BootError, DiscoveryError, InitialRootError, SettingError, SrvError};
 pub use self::host::{Progress, Storage};
 use self::recovery::recover_member;
 use self::running::RunningMember;
@@ -89,10 +89,10 @@ pub fn run_with(
 ) -> Result<StopReason, BootError> {
     let watchdog = ServiceManager::from_env().start_watchdog()?;
 
-    check_features(&config).map_err(BootError::Bootstrap)?;
-    check_witness(&config.witness).map_err(BootError::Bootstrap)?;
-    autopilot::check_peer_port(&config).map_err(BootError::Bootstrap)?;
-    let auth = Arc::new(authenticator(&config).map_err(BootError::Bootstrap)?);
+    check_features(&config)?;
+    check_witness(&config.witness)?;
+    autopilot::check_peer_port(&config)?;
+    let auth = Arc::new(authenticator(&config)?);
     if storage.is_on_disk() {
         data_dir::check_contents(&config.data_dir)
             .map_err(|data_dir::InvalidDataDir| BootError::Logged)?;
@@ -112,7 +112,7 @@ pub fn run_with(
         peer_urls: url_strings(&config.initial_advertise_peer_urls),
     });
 
-    let audit_log = audit_log(&config).map_err(BootError::Bootstrap)?;
+    let audit_log = audit_log(&config)?;
     let runtime = quoin_critical_task::runtime()?;
 
     data_dir::check_not_conceded(fs.as_ref(), &dir)?;
@@ -160,13 +160,11 @@ pub fn run_with(
 }
 
 /// Rejects the settings that need a Cargo feature which this build lacks.
-fn check_features(config: &Config) -> Result<(), String> {
+fn check_features(config: &Config) -> Result<(), SettingError> {
     let lacks_console = !cfg!(feature = "console");
     let lacks_s3 = !cfg!(feature = "s3");
     let lacks_telemetry = !cfg!(feature = "telemetry");
-    let needs = |flag: &str, feature: &str| {
-        Err(format!("--{flag} needs a build with the Cargo feature `{feature}`"))
-    };
+    let needs = |flag, feature| Err(SettingError::MissingFeature(flag, feature));
 
     if lacks_s3 && config.backup_to.starts_with("s3://") {
         return needs("backup-to", "s3");
@@ -193,38 +191,39 @@ fn check_root_password(
     dir: &DataDir,
 ) -> Result<(), BootError> {
     if initial_root::needs_password(config) && !data_dir::holds_member_in(fs, dir)? {
-        initial_root::read_password(config).map_err(BootError::Bootstrap)?;
+        initial_root::read_password(config)?;
     }
     Ok(())
 }
 
 /// Checks the syntax of `--witness`, if it is set.
-pub(crate) fn check_witness(url: &str) -> Result<(), String> {
+pub(crate) fn check_witness(url: &str) -> Result<(), SettingError> {
     if url.is_empty() {
         return Ok(());
     }
-    quoin_witness::check_url(url).map_err(|error| format!("invalid --witness: {error}"))
+    quoin_witness::check_url(url).map_err(SettingError::Witness)
 }
 
 /// Opens the audit log if one is configured. Dropping the result closes it.
-fn audit_log(config: &Config) -> Result<Option<AuditLog>, String> {
+fn audit_log(config: &Config) -> Result<Option<AuditLog>, BootError> {
     let path = &config.audit_log;
     if path.is_empty() {
         return Ok(None);
     }
 
-    let rotation = config.audit_log_rotation()?;
+    let rotation = config.audit_log_rotation().map_err(BootError::Bootstrap)?;
     let opened = AuditLog::open(Path::new(path), rotation);
-    opened.map(Some).map_err(|error| format!("cannot open --audit-log {path}: {error}"))
+    opened.map(Some).map_err(|error| SettingError::AuditLog(path.clone(), error).into())
 }
 
 /// Builds the authenticator from the token and bcrypt settings, and loads its signing keys.
-pub(crate) fn authenticator(config: &Config) -> Result<Authenticator, String> {
+pub(crate) fn authenticator(config: &Config) -> Result<Authenticator, BootError> {
     Authenticator::new(quoin_auth::AuthSettings {
         tokens: &config.auth_token,
         token_ttl: Duration::from_secs(config.auth_token_ttl as u64),
         bcrypt_cost: config.bcrypt_cost,
     })
+    .map_err(BootError::Bootstrap)
 }
 
 #[cfg(test)]
@@ -233,10 +232,10 @@ mod tests {
 
     #[test]
     fn invalid_witness_is_rejected_without_its_credentials() {
-        assert_eq!(check_witness(""), Ok(()));
-        assert_eq!(check_witness("s3://bucket/path"), Ok(()));
+        assert!(check_witness("").is_ok());
+        assert!(check_witness("s3://bucket/path").is_ok());
 
-        let error = check_witness("s3://key:secret@bucket").expect_err("it has credentials");
+        let error = check_witness("s3://key:secret@bucket").unwrap_err().to_string();
         assert!(error.starts_with("invalid --witness: ") && !error.contains("secret"), "{error}");
     }
 }

@@ -182,8 +182,7 @@ fn check_services(config: &Config, report: &mut Report) {
         report.step(&["audit-log-rotation-config-json"], config.audit_log_rotation());
     }
 
-    let backup = PreparedBackup::new(config).map_err(|error| error.to_string());
-    report.step(&["backup-to", "backup-key-file"], backup);
+    report.step(&["backup-to", "backup-key-file"], PreparedBackup::new(config));
 }
 
 fn check_auth(config: &Config, has_run: bool, report: &mut Report) {

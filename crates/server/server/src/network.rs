@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use quoin_config::{Config, Url};
+use quoin_config::{Config, NoDefaultRoute, Url};
 use quoin_log as log;
-use quoin_socket::resolver::{look_up_one, source_address};
+use quoin_socket::resolver::{LookupError, look_up_one, source_address};
 
 /// How long a new member waits for peer host names to resolve, and its retry interval, as in etcd.
 const RESOLVE_TIME_MAX: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ pub(crate) fn is_local(url: &Url) -> bool {
 
 /// Returns a [`resolve_host`] that retries, because a pod's DNS record appears after the pod has
 /// started. All names share one deadline.
-pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> {
+pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, LookupError> {
     let mut deadline = None;
     move |url| loop {
         let error = match resolve_host(url) {
@@ -38,7 +38,8 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
         }
 
         log::warn!("failed to resolve URL Host", "url" => url.to_string(),
-            "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY, "error" => error);
+            "host" => url.address(), "retry-interval" => RESOLVE_RETRY_DELAY,
+            "error" => error.to_string());
         std::thread::sleep(RESOLVE_RETRY_DELAY);
     }
 }
@@ -46,18 +47,17 @@ pub(crate) fn retrying_resolver() -> impl FnMut(&Url) -> Result<String, String> 
 /// Resolves a URL's host and port to `address:port`. Like Go, it prefers IPv4.
 ///
 /// # Errors
-/// Returns the resolver's error message if the lookup fails.
-pub(crate) fn resolve_host(url: &Url) -> Result<String, String> {
-    let address = look_up_one(url.host(), url.port().unwrap_or(0));
-    address.map(|address| address.to_string()).map_err(|error| error.to_string())
+/// Fails if the lookup fails.
+pub(crate) fn resolve_host(url: &Url) -> Result<String, LookupError> {
+    look_up_one(url.host(), url.port().unwrap_or(0)).map(|address| address.to_string())
 }
 
 /// Returns this machine's source address on the default route. Connecting a UDP socket selects the
 /// address without sending a packet.
 ///
 /// # Errors
-/// Returns etcd's error message if there is no default route.
-pub(crate) fn default_host() -> Result<String, String> {
+/// Fails if there is no default route.
+pub(crate) fn default_host() -> Result<String, NoDefaultRoute> {
     // The remote addresses are reserved for documentation, so they always take the default route.
     let remotes = [IpAddr::from([192, 0, 2, 1]), IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, 1])];
     for remote in remotes {
@@ -65,5 +65,5 @@ pub(crate) fn default_host() -> Result<String, String> {
             return Ok(source.to_string());
         }
     }
-    Err("could not find default route".to_owned())
+    Err(NoDefaultRoute)
 }

@@ -58,6 +58,14 @@ pub(crate) struct StatusLine {
     shown: String,
 }
 
+/// A notification was not sent. The message has Go's wording.
+#[derive(Debug, thiserror::Error)]
+#[error("dial unixgram {}: connect: {}", .socket.to_string_lossy(), system_error(.source))]
+struct NotifyError {
+    socket: OsString,
+    source: io::Error,
+}
+
 impl StatusLine {
     pub(crate) fn from_env() -> Self {
         Self { manager: ServiceManager::from_env(), shown: String::new() }
@@ -129,7 +137,7 @@ impl ServiceManager {
         match self.send(READY) {
             Ok(()) => log::info!("successfully notified init daemon"),
             Err(error) => {
-                log::error!("failed to notify systemd for readiness", "error" => error);
+                log::error!("failed to notify systemd for readiness", "error" => error.to_string());
             }
         }
     }
@@ -137,7 +145,7 @@ impl ServiceManager {
     /// Notifies the manager that this member is shutting down.
     pub(crate) fn stopping(&self) {
         if let Err(error) = self.send(STOPPING) {
-            log::warn!("failed to notify systemd of the shutdown", "error" => error);
+            log::warn!("failed to notify systemd of the shutdown", "error" => error.to_string());
         }
     }
 
@@ -161,7 +169,8 @@ impl ServiceManager {
             if last_progress.is_none_or(|at| at.elapsed() <= allowed) {
                 let sent = self.send(ALIVE);
                 if !has_failed && let Err(error) = &sent {
-                    log::warn!("failed to ping the systemd watchdog", "error" => error.clone());
+                    log::warn!("failed to ping the systemd watchdog",
+                        "error" => error.to_string());
                 }
                 has_failed = sent.is_err();
             }
@@ -174,12 +183,10 @@ impl ServiceManager {
         }
     }
 
-    /// Sends a notification, or does nothing if there is no socket. Errors use Go's wording.
-    fn send(&self, notice: &str) -> Result<(), String> {
+    /// Sends a notification, or does nothing if there is no socket.
+    fn send(&self, notice: &str) -> Result<(), NotifyError> {
         let Some(name) = &self.socket else { return Ok(()) };
-        send_to(name, notice).map_err(|error| {
-            format!("dial unixgram {}: connect: {}", name.to_string_lossy(), system_error(&error))
-        })
+        send_to(name, notice).map_err(|source| NotifyError { socket: name.clone(), source })
     }
 }
 
@@ -226,11 +233,11 @@ mod tests {
 
     #[test]
     fn send_without_a_manager_is_a_no_op() {
-        assert_eq!(manager(&[]).send(READY), Ok(()));
-        assert_eq!(manager(&[("NOTIFY_SOCKET", "")]).send(READY), Ok(()));
+        assert!(manager(&[]).send(READY).is_ok());
+        assert!(manager(&[("NOTIFY_SOCKET", "")]).send(READY).is_ok());
         assert_eq!(
-            manager(&[("NOTIFY_SOCKET", "/nowhere/notify")]).send(READY),
-            Err("dial unixgram /nowhere/notify: connect: no such file or directory".to_owned())
+            manager(&[("NOTIFY_SOCKET", "/nowhere/notify")]).send(READY).unwrap_err().to_string(),
+            "dial unixgram /nowhere/notify: connect: no such file or directory"
         );
     }
 }

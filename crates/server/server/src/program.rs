@@ -54,9 +54,17 @@ fn log_failure(error: &BootError, data_dir: String) {
     let failure = match error {
         BootError::Logged => return,
         BootError::Backup(_) => log::record!(Fatal, "invalid backup configuration"),
-        BootError::Tls(_) => log::record!(Fatal, "invalid TLS configuration"),
+        BootError::Tls(_) | BootError::MetricsWithoutTls => {
+            log::record!(Fatal, "invalid TLS configuration")
+        }
         // etcd logs this message for every failed start, and alerts match on it.
         BootError::Bootstrap(_)
+        | BootError::Setting(_)
+        | BootError::Srv(_)
+        | BootError::Join(_)
+        | BootError::InitialCheck(_)
+        | BootError::InitialRoot(_)
+        | BootError::Directory { .. }
         | BootError::Conceded
         | BootError::Discovery(_)
         | BootError::Listen { .. }

@@ -15,7 +15,8 @@ pub struct LookupError {
 }
 
 impl LookupError {
-    pub(crate) fn unknown(name: &str) -> Self {
+    /// Returns the error for a `name` that does not exist.
+    pub fn unknown(name: &str) -> Self {
         Self { name: name.to_owned(), server: None, reason: NO_SUCH_HOST.to_owned() }
     }
 }

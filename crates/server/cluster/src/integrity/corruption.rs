@@ -26,11 +26,26 @@ use quoin_log::{self as log, record};
 use quoin_peer::Dialer;
 use quoin_runtime::NodeHandle;
 use quoin_store::{HashKv, Membership, View};
+use tokio::task::JoinError;
 
 use crate::integrity::hash_kv::{self, PeerHash};
 
 /// The ID of each peer, with the result of requesting its hash.
 type PeerHashes = Vec<(u64, Result<PeerHash, Error>)>;
+
+/// The reason why the initial corruption check failed, in etcd's wording.
+#[derive(Debug, thiserror::Error)]
+pub enum InitialCheckError {
+    /// The member with this ID cannot compute its own hash.
+    #[error("{0:x} failed to fetch hash ({1})")]
+    Hash(u64, #[source] Error),
+    /// The member with this ID has another hash than a peer.
+    #[error("{0:x} found data inconsistency with peers")]
+    Inconsistent(u64),
+    /// The task that computes the hash did not finish.
+    #[error(transparent)]
+    Task(#[from] JoinError),
+}
 
 /// Compares this member's KV hashes with those of its peers.
 #[derive(Clone, Debug)]
@@ -59,16 +74,15 @@ impl CorruptionChecker {
     /// Runs the initial corruption check, before this member serves clients.
     ///
     /// # Errors
-    /// Returns etcd's error message if a peer has a different hash for the same revision range.
-    pub async fn initial_check(&self, view: Arc<View>) -> Result<(), String> {
+    /// Fails if a peer has a different hash for the same revision range.
+    pub async fn initial_check(&self, view: Arc<View>) -> Result<(), InitialCheckError> {
         let local = format!("{:x}", self.id);
         log::info!("starting initial corruption check", "local-member-id" => &local,
             "timeout" => self.timeout);
 
         let membership = view.membership().clone();
-        let hash = tokio::task::spawn_blocking(move || view.hash_kv(0)).await;
-        let hash = hash.map_err(|error| error.to_string())?;
-        let hash = hash.map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
+        let hash = tokio::task::spawn_blocking(move || view.hash_kv(0)).await?;
+        let hash = hash.map_err(|error| InitialCheckError::Hash(self.id, error))?;
 
         let mut is_different = false;
         for (id, response) in self.fetch_peer_hashes(&membership, hash.hash_revision).await {
@@ -95,7 +109,7 @@ impl CorruptionChecker {
         }
 
         if is_different {
-            return Err(format!("{local} found data inconsistency with peers"));
+            return Err(InitialCheckError::Inconsistent(self.id));
         }
         log::info!("initial corruption checking passed; no corruption", "local-member-id" => local);
         Ok(())

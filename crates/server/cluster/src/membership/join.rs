@@ -14,6 +14,7 @@ use quoin_log::{self as log, record};
 use quoin_node::survey::ExistingCluster;
 use quoin_peer::Dialer;
 use quoin_raft::NodeId;
+use quoin_socket::resolver::LookupError;
 use quoin_store::{ClusterVersion, Member};
 use quoin_wal::WalMetadata;
 
@@ -21,40 +22,90 @@ use crate::transport::peer_http::{DOWNGRADE_PATH, PeerPort};
 use crate::version::peer_versions::minor;
 use crate::version::publish;
 
+const CANNOT_FETCH: &str = "cannot fetch cluster info from peer urls";
+
+/// The reason why a member cannot join an existing cluster, in etcd's wording.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinClusterError {
+    /// `quoin-config` rejects `--initial-cluster`, for this reason.
+    #[error("{0}")]
+    Config(String),
+    /// No peer describes the cluster.
+    #[error("{CANNOT_FETCH}: could not retrieve cluster information from the given URLs")]
+    Unreachable,
+    /// A peer describes a cluster without members.
+    #[error("{CANNOT_FETCH}: failed to get raft cluster member(s) from the given URLs")]
+    NoMembers,
+    /// The members of this cluster do not match `--initial-cluster`.
+    #[error("error validating peerURLs {cluster}: {1}", cluster = describe(.0))]
+    PeerUrls(ExistingCluster, #[source] PeerUrlsError),
+    /// The member with this ID was not added as a read replica.
+    #[error(
+        "--read-replica is set, but member {0:x} was not added with \
+         'etcdctl member add --read-replica'"
+    )]
+    NotReplica(u64),
+    /// The cluster version is unknown or unsupported.
+    #[error("incompatible with current running cluster")]
+    Incompatible,
+    /// The cluster exceeds `--max-learners`. etcd uses the prefix of its `membership` package.
+    #[error("{}", Error::TooManyLearners.message().replace("etcdserver", "membership"))]
+    TooManyLearners,
+}
+
+/// A mismatch between the members of a cluster and `--initial-cluster`.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerUrlsError {
+    /// They differ in the number of members.
+    #[error("member count is unequal")]
+    Count,
+    /// No entry has the URLs of a member.
+    #[error(
+        "PeerURLs: no match found for existing member ({id:x}, [{}]), last resolver error \
+         ({reason})",
+        .urls.join(" ")
+    )]
+    Unlisted {
+        /// The member's ID.
+        id: u64,
+        /// The member's peer URLs.
+        urls: Vec<String>,
+        /// The last mismatch that `quoin-config` found.
+        reason: String,
+    },
+    /// No member has the URLs of the entry with this name.
+    #[error("no member has the URLs of {0}")]
+    NotAdded(String),
+}
+
 /// Fetches this member's ID and the cluster ID from the peers in `--initial-cluster`. `resolve`
 /// resolves a URL's host to an address.
 ///
 /// # Errors
-/// Returns etcd's error message if no peer responds, or if this member's URLs, version or learner
-/// limit do not fit the cluster.
+/// Fails if no peer responds, or if this member's URLs, version or learner limit do not fit the
+/// cluster.
 pub async fn identify(
     config: &Config,
     dialer: &Dialer,
-    resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<WalMetadata, String> {
-    let cluster = config.check_join()?;
-    let existing = existing_cluster(dialer, &seed_urls(config)).await;
-    let existing =
-        existing.map_err(|error| format!("cannot fetch cluster info from peer urls: {error}"))?;
+    resolve: impl FnMut(&Url) -> Result<String, LookupError>,
+) -> Result<WalMetadata, JoinClusterError> {
+    let cluster = config.check_join().map_err(JoinClusterError::Config)?;
+    let existing = existing_cluster(dialer, &seed_urls(config)).await?;
 
     let local_id = find_local_id(&cluster, &config.name, &existing.members, resolve)
-        .map_err(|reason| format!("error validating peerURLs {}: {reason}", describe(&existing)))?;
+        .map_err(|error| JoinClusterError::PeerUrls(existing.clone(), error))?;
     if config.read_replica && !is_replica_id(local_id) {
-        return Err(format!(
-            "--read-replica is set, but member {local_id:x} was not added with \
-             'etcdctl member add --read-replica'"
-        ));
+        return Err(JoinClusterError::NotReplica(local_id));
     }
 
     let others = existing.members.iter().filter(|member| member.id != local_id);
     if !is_compatible(dialer, others).await {
-        return Err("incompatible with current running cluster".to_owned());
+        return Err(JoinClusterError::Incompatible);
     }
 
     let learners = existing.members.iter().filter(|it| it.is_learner && !it.is_replica()).count();
     if learners > usize::try_from(config.max_learners).unwrap_or(0) {
-        // etcd reports this error with the prefix of its `membership` package.
-        return Err(Error::TooManyLearners.message().replace("etcdserver", "membership"));
+        return Err(JoinClusterError::TooManyLearners);
     }
 
     Ok(WalMetadata { node: NodeId(local_id), cluster: existing.id })
@@ -75,18 +126,18 @@ pub fn seed_urls(config: &Config) -> Vec<String> {
 async fn existing_cluster(
     dialer: &Dialer,
     urls: &[String],
-) -> Result<ExistingCluster, &'static str> {
+) -> Result<ExistingCluster, JoinClusterError> {
     for url in urls {
         match PeerPort::new(dialer, url).any_cluster().await {
             Ok(existing) if existing.members.is_empty() => {
-                return Err("failed to get raft cluster member(s) from the given URLs");
+                return Err(JoinClusterError::NoMembers);
             }
             Ok(existing) => return Ok(existing),
             Err(error) => log::warn!("failed to get cluster response",
                 "address" => format!("{url}/members"), "error" => error.to_string()),
         }
     }
-    Err("could not retrieve cluster information from the given URLs")
+    Err(JoinClusterError::Unreachable)
 }
 
 /// Matches every cluster member to an `--initial-cluster` entry by its peer URLs. Returns the ID of
@@ -95,28 +146,23 @@ fn find_local_id(
     cluster: &InitialCluster,
     name: &str,
     members: &[Member],
-    mut resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<u64, String> {
+    mut resolve: impl FnMut(&Url) -> Result<String, LookupError>,
+) -> Result<u64, PeerUrlsError> {
     if members.len() != cluster.0.len() {
-        return Err("member count is unequal".to_owned());
+        return Err(PeerUrlsError::Count);
     }
 
     let mut local_id = None;
     for member in members {
         let found = cluster.name_at(&member.peer_urls, &mut resolve).map_err(|reason| {
-            let urls = member.peer_urls.join(" ");
-            format!(
-                "PeerURLs: no match found for existing member ({:x}, [{urls}]), last resolver \
-                 error ({reason})",
-                member.id
-            )
+            PeerUrlsError::Unlisted { id: member.id, urls: member.peer_urls.clone(), reason }
         })?;
         if found == name {
             local_id = Some(member.id);
         }
     }
 
-    local_id.ok_or_else(|| format!("no member has the URLs of {name}"))
+    local_id.ok_or_else(|| PeerUrlsError::NotAdded(name.to_owned()))
 }
 
 /// Formats a cluster as etcd prints it in error messages.
@@ -201,7 +247,7 @@ mod tests {
             host => Ok(format!("{host}:{}", url.port_text())),
         };
         let found = find_local_id(&cluster, "b", members, resolve);
-        assert_eq!(found, expected.map_err(str::to_owned));
+        assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
     }
 
     #[test]

@@ -13,13 +13,13 @@ use quoin_vfs::FileSystem;
 
 use super::context::BootContext;
 use super::data_dir::rebuild_blocker;
-use super::error::BootError;
+use super::error::{BootError, SettingError};
 use super::waiting;
 use crate::network::is_local;
 
 /// Fails if other hosts reach a peer listener that does not authenticate them. Autopilot admits
 /// every blank node that asks, so the peer CA is the only access control.
-pub(crate) fn check_peer_port(config: &Config) -> Result<(), String> {
+pub(crate) fn check_peer_port(config: &Config) -> Result<(), SettingError> {
     if config.autopilot_size == 0 || config.autopilot_insecure {
         return Ok(());
     }
@@ -29,10 +29,7 @@ pub(crate) fn check_peer_port(config: &Config) -> Result<(), String> {
     let is_protected = |url: &Url| is_local(url) || (url.is_tls() && verifies);
     match config.listen_peer_urls.iter().find(|url| !is_protected(url)) {
         None => Ok(()),
-        Some(url) => Err(format!(
-            "autopilot would let any host that reaches {url} join and read all data; use https \
-             with --peer-trusted-ca-file, or set --autopilot-insecure"
-        )),
+        Some(url) => Err(SettingError::OpenPeerPort(url.clone())),
     }
 }
 

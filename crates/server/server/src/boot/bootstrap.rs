@@ -16,7 +16,7 @@ use quoin_wal::WalMetadata;
 use tokio::runtime::Runtime;
 
 use super::context::BootContext;
-use super::error::BootError;
+use super::error::{BootError, SettingError};
 use super::{discovery, srv, waiting};
 use crate::network::{resolve_host, retrying_resolver};
 
@@ -44,10 +44,7 @@ pub(super) fn cluster_from_srv(
     match runtime.block_on(srv::initial_cluster(config, resolve_host)) {
         Ok(cluster) => Ok(cluster),
         Err(_) if has_run => Ok(String::new()),
-        Err(reason) => {
-            let reason = format!("error setting up initial cluster: {reason}");
-            Err(BootError::Bootstrap(reason))
-        }
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -98,7 +95,7 @@ fn plan_by_discovery(context: &BootContext<'_>) -> Result<FirstStart, BootError>
     log::info!("Bootstrapping cluster using v3 discovery.");
     let joined = discovery::join(config, id, &own);
     let reason = waiting::because("too few members have registered for discovery");
-    let cluster = waiting::wait(context, None, reason, joined)?.map_err(BootError::Discovery)?;
+    let cluster = waiting::wait(context, None, reason, joined)??;
 
     let members = discovered(config, id, &cluster)?;
     Ok(FirstStart { cluster, planned: Some(new_cluster(id, members)) })
@@ -109,8 +106,7 @@ fn plan_join(context: &BootContext<'_>) -> Result<FirstStart, BootError> {
     let config = context.config;
     let identified = join::identify(config, context.dialer(), retrying_resolver());
     let reason = waiting::because("no member of the cluster to join has responded");
-    let metadata =
-        waiting::wait(context, None, reason, identified)?.map_err(BootError::Bootstrap)?;
+    let metadata = waiting::wait(context, None, reason, identified)??;
 
     let cluster = config.check_join().map_err(BootError::Bootstrap)?;
     Ok(FirstStart { cluster, planned: Some(Bootstrap { metadata, members: Vec::new() }) })
@@ -118,7 +114,7 @@ fn plan_join(context: &BootContext<'_>) -> Result<FirstStart, BootError> {
 
 /// Validates the settings of a node that bootstraps a cluster, and returns its `--initial-cluster`.
 fn configured_cluster(config: &Config) -> Result<InitialCluster, BootError> {
-    check_not_replica(config).map_err(BootError::Bootstrap)?;
+    check_not_replica(config)?;
     config.check_bootstrap(retrying_resolver()).map_err(|reason| {
         for hint in config.bootstrap_hints() {
             log::write(&hint);
@@ -141,13 +137,8 @@ fn new_cluster(own: u64, members: Vec<Member>) -> Bootstrap {
 }
 
 /// Checks that a member that is about to bootstrap a cluster is not a read replica.
-pub(crate) fn check_not_replica(config: &Config) -> Result<(), String> {
-    if config.read_replica {
-        let reason = "a read replica cannot bootstrap a cluster; run 'etcdctl member add \
-                      --read-replica' and use the settings that it prints";
-        return Err(reason.to_owned());
-    }
-    Ok(())
+pub(crate) fn check_not_replica(config: &Config) -> Result<(), BootError> {
+    if config.read_replica { Err(SettingError::ReplicaBootstrap.into()) } else { Ok(()) }
 }
 
 /// Validates the cluster returned by the discovery service and returns its members.

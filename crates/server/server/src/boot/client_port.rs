@@ -111,10 +111,10 @@ impl RunningMember {
         publish::wait_for_cluster_version(member).await;
 
         if config.feature_gates.enabled(Feature::InitialCorruptCheck)
-            && let Err(reason) = self.corruption_checker().initial_check(member.view()).await
+            && let Err(error) = self.corruption_checker().initial_check(member.view()).await
         {
-            log::error!("checkInitialHashKV failed", "error" => reason.clone());
-            return Err(BootError::Bootstrap(reason));
+            log::error!("checkInitialHashKV failed", "error" => error.to_string());
+            return Err(error.into());
         }
         initial_root::enable_auth(self.fs.as_ref(), member, config).await?;
         services.limiter.load_rules();

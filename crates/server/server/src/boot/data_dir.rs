@@ -31,7 +31,7 @@ const MEMBER: &str = "member";
 pub(crate) struct InvalidDataDir;
 
 /// Returns the directories that `config` selects.
-pub(super) fn of(config: &Config) -> DataDir {
+pub(crate) fn of(config: &Config) -> DataDir {
     let wal = follow_links(config.wal_path());
     DataDir::new(Path::new(&config.data_dir)).with_wal(&wal)
 }
@@ -55,7 +55,7 @@ pub(crate) fn holds_member_and_store(config: &Config) -> Result<bool, RecoverErr
 }
 
 /// Fails if the member has [`Marker::Conceded`]. Its old data would stop its former cluster.
-pub(super) fn check_not_conceded(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
+pub(crate) fn check_not_conceded(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), BootError> {
     if Overview::read(fs, dir)?.has(Marker::Conceded) { Err(BootError::Conceded) } else { Ok(()) }
 }
 
@@ -65,7 +65,7 @@ pub(crate) fn check_contents(dir: &str) -> Result<(), InvalidDataDir> {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => {
-            let error = path_error("open", Path::new(dir), &error);
+            let error = format!("open {dir}: {}", system_error(&error));
             log::fatal!("failed to list data directory", "dir" => dir.to_owned(), "error" => error);
             return Err(InvalidDataDir);
         }
@@ -149,31 +149,34 @@ fn list(dir: &Path) -> io::Result<Vec<String>> {
 /// Creates the data and member directories if they are missing, and warns if they are not private.
 ///
 /// # Errors
-/// Returns a Go-style error message if a directory is not writable.
-pub(super) fn prepare(file_system: &dyn FileSystem, data_dir: &Path) -> Result<(), String> {
-    touch(file_system, data_dir)
-        .map_err(|reason| format!("cannot access data directory: {reason}"))?;
-    let member_dir = data_dir.join(MEMBER);
-    touch(file_system, &member_dir)
-        .map_err(|reason| format!("cannot access member directory: {reason}"))
+/// Fails if a directory is not writable.
+pub(super) fn prepare(file_system: &dyn FileSystem, data_dir: &Path) -> Result<(), BootError> {
+    touch(file_system, "data", data_dir)?;
+    touch(file_system, "member", &data_dir.join(MEMBER))
 }
 
-/// Creates `dir` if it is missing, and checks that it is writable.
-fn touch(file_system: &dyn FileSystem, dir: &Path) -> Result<(), String> {
+/// Creates `dir` if it is missing, and checks that it is writable. Errors name it by its `role`.
+fn touch(file_system: &dyn FileSystem, role: &'static str, dir: &Path) -> Result<(), BootError> {
+    let failed = |operation, path: &Path, source| BootError::Directory {
+        role,
+        operation,
+        path: path.to_owned(),
+        source,
+    };
     if let Ok(metadata) = fs::metadata(dir) {
         warn_unless_private(dir, &metadata);
     } else {
-        file_system.create_dir_all(dir).map_err(|error| path_error("mkdir", dir, &error))?;
+        file_system.create_dir_all(dir).map_err(|error| failed("mkdir", dir, error))?;
     }
 
     let probe = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned()).join(".touch");
     let mut options = fs::OpenOptions::new();
     let opened = options.write(true).create(true).truncate(true).mode(PRIVATE_FILE).open(&probe);
     match opened {
-        Ok(_) => fs::remove_file(&probe).map_err(|error| path_error("remove", &probe, &error)),
+        Ok(_) => fs::remove_file(&probe).map_err(|error| failed("remove", &probe, error)),
         // A full disk must not prevent a start.
         Err(error) if quoin_vfs::is_full(&error) => Ok(()),
-        Err(error) => Err(path_error("open", &probe, &error)),
+        Err(error) => Err(failed("open", &probe, error)),
     }
 }
 
@@ -190,11 +193,6 @@ fn warn_unless_private(dir: &Path, metadata: &fs::Metadata) {
         mode_text(PRIVATE_DIR, false),
     );
     log::warn!("check file permission", "error" => error);
-}
-
-/// Formats an error like Go's `PathError`.
-fn path_error(operation: &str, path: &Path, error: &io::Error) -> String {
-    format!("{operation} {}: {}", path.display(), system_error(error))
 }
 
 /// Formats a file mode like Go's `FileMode.String`.

@@ -20,6 +20,8 @@ use quoin_config::{Config, InitialCluster};
 use quoin_log::{self as log, LogRecord, LogValue, record};
 use tokio::time::sleep;
 
+use super::error::DiscoveryError;
+
 /// The key prefix of all discovery tokens, as in etcd.
 const REGISTRY: &str = "_etcd/registry";
 /// The maximum size of a discovery response. One registration takes a few hundred bytes.
@@ -27,28 +29,22 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The maximum exponent of the retry backoff, which grows from 2 s to 256 s.
 const BACKOFF_EXPONENT_MAX: u32 = 8;
 
-const BAD_SIZE: &str = "discovery: size key is bad";
-const NO_SIZE: &str = "discovery: size key not found";
-const FULL: &str = "discovery: cluster is full";
-const INVALID_URL: &str = "discovery: invalid peer URL";
-
 /// Registers member `id` and waits for the other members. `own` is an initial cluster that contains
 /// only this member.
 ///
 /// # Errors
-/// Returns etcd's error message if the cluster is already full, if the service rejects this member,
-/// or if the token is unknown.
+/// Fails if the cluster is full, the service rejects this member, or the token is unknown.
 pub(super) async fn join(
     config: &Config,
     id: u64,
     own: &InitialCluster,
-) -> Result<InitialCluster, String> {
+) -> Result<InitialCluster, DiscoveryError> {
     let mut discovery = Discovery::connect(config, id).await?;
     let joined = discovery.join(&own.to_string()).await;
 
-    if let Err(reason) = &joined {
+    if let Err(error) = &joined {
         discovery.log_record(record!(Error, "discovery failed to join cluster",
-            "cluster" => "", "error" => reason));
+            "cluster" => "", "error" => error.to_string()));
     }
     joined
 }
@@ -68,15 +64,15 @@ struct Discovery {
 /// An error from reading the registry.
 enum RegistryReadError {
     /// The registry's content is invalid, for the given reason.
-    Invalid(&'static str),
+    Invalid(DiscoveryError),
     /// The request failed and can be retried. The error has already been logged.
     Unavailable,
 }
 
 impl Discovery {
-    async fn connect(config: &Config, id: u64) -> Result<Self, String> {
-        let client = Client::connect(options(config)).map_err(|error| error.to_string())?;
-        client.authenticate().await.map_err(|error| error.to_string())?;
+    async fn connect(config: &Config, id: u64) -> Result<Self, DiscoveryError> {
+        let client = Client::connect(options(config))?;
+        client.authenticate().await?;
 
         let token = config.discovery_token.clone();
         let endpoints: Vec<&str> = config.discovery_endpoints.iter().map(String::as_str).collect();
@@ -91,22 +87,23 @@ impl Discovery {
         })
     }
 
-    async fn join(&mut self, own: &str) -> Result<InitialCluster, String> {
+    async fn join(&mut self, own: &str) -> Result<InitialCluster, DiscoveryError> {
         // Check first, to avoid registering in a cluster that is already full.
         self.check().await?;
         self.register(own).await;
 
         let mut registry = self.check().await?;
         while !registry.is_complete() {
-            if let Err(reason) = self.wait_for_peers(&mut registry).await {
+            if let Err(error) = self.wait_for_peers(&mut registry).await {
                 // Events may have been missed, so the registry is read again.
-                self.back_off(&reason).await;
+                self.back_off(&error.to_string()).await;
                 registry = self.check().await?;
             }
         }
 
         let initial_members = registry.initial_members();
-        let cluster = InitialCluster::parse(&initial_members).map_err(|_| INVALID_URL)?;
+        let cluster =
+            InitialCluster::parse(&initial_members).map_err(|_| DiscoveryError::InvalidUrl)?;
         self.log_record(
             record!(Info, "discovery joined cluster successfully", "cluster" => initial_members),
         );
@@ -115,18 +112,18 @@ impl Discovery {
 
     /// Reads the registry, retrying on request failures. Fails if the cluster is full without this
     /// member.
-    async fn check(&mut self) -> Result<DiscoveryRegistry, String> {
+    async fn check(&mut self) -> Result<DiscoveryRegistry, DiscoveryError> {
         let registry = loop {
             match self.read().await {
                 Ok(registry) => break registry,
-                Err(RegistryReadError::Invalid(reason)) => return Err(reason.to_owned()),
+                Err(RegistryReadError::Invalid(error)) => return Err(error),
                 Err(RegistryReadError::Unavailable) => self.back_off("cluster status check").await,
             }
         };
         self.failures = 0;
 
         if !registry.admits(&self.own_key) {
-            return Err(FULL.to_owned());
+            return Err(DiscoveryError::Full);
         }
         Ok(registry)
     }
@@ -141,8 +138,9 @@ impl Discovery {
             RegistryReadError::Unavailable
         })?;
 
-        let size = response.kvs.first().ok_or(RegistryReadError::Invalid(NO_SIZE))?;
-        size_of(&size.value).ok_or(RegistryReadError::Invalid(BAD_SIZE))
+        let size =
+            response.kvs.first().ok_or(RegistryReadError::Invalid(DiscoveryError::NoSize))?;
+        size_of(&size.value).ok_or(RegistryReadError::Invalid(DiscoveryError::BadSize))
     }
 
     /// Reads the expected number of members, and the registrations.
@@ -209,7 +207,7 @@ impl Discovery {
 
     /// Watches the registry until enough members have registered. Fails if the watch is
     /// interrupted.
-    async fn wait_for_peers(&self, registry: &mut DiscoveryRegistry) -> Result<(), String> {
+    async fn wait_for_peers(&self, registry: &mut DiscoveryRegistry) -> Result<(), DiscoveryError> {
         let (key, range_end) = self.members_range();
         let start_revision = registry.revision + 1;
         let watcher = self.client.watcher();
@@ -224,12 +222,12 @@ impl Discovery {
             "clusterSize" => registry.size, "found-peers" => registry.members.len()));
 
         while !registry.is_complete() {
-            let update = watch.next().await.ok_or("the watch was closed")?;
+            let update = watch.next().await.ok_or(DiscoveryError::WatchClosed)?;
             for kv in update.response.events.iter().filter_map(|event| event.kv.as_ref()) {
                 self.add(registry, kv);
             }
             if let Some(error) = update.error {
-                return Err(error.to_string());
+                return Err(error.into());
             }
         }
 

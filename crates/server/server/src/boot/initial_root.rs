@@ -32,10 +32,9 @@ use quoin_store::{Auth, Password, View};
 use quoin_vfs::FileSystem;
 
 use super::blank;
-use super::error::BootError;
+use super::error::{BootError, InitialRootError};
 
 const ROOT: &str = "root";
-const OTHER_NAMES: &str = " (ETCD_ROOT_PASSWORD and ETCD_ROOT_PASSWORD_FILE also set the password)";
 /// The first 6 of the salt's 16 bytes, and the same bytes in bcrypt's base64.
 const SALT_PREFIX: [u8; 6] = [0x92, 0x99, 0x2f, 0xb6, 0xaa, 0xaf];
 const SALT_PREFIX_TEXT: &[u8] = b"initroot";
@@ -77,20 +76,16 @@ pub(crate) fn v2_warning(config: &Config) -> Option<&'static str> {
 }
 
 /// Reads the password. Errors do not include the file's content.
-pub(crate) fn read_password(config: &Config) -> Result<String, String> {
+pub(crate) fn read_password(config: &Config) -> Result<String, InitialRootError> {
     if !config.initial_root_password.is_empty() {
         return Ok(config.initial_root_password.clone());
     }
 
     let path = &config.initial_root_password_file;
-    let unusable = |reason: &str| {
-        format!("cannot use --initial-root-password-file {path}: {reason}{OTHER_NAMES}")
-    };
-
     let password = PasswordFile::read(Path::new(path)).and_then(PasswordFile::into_only_line);
-    let password = password.map_err(|reason| unusable(&reason))?;
+    let password = password.map_err(|reason| InitialRootError::File(path.clone(), reason))?;
     if password.len() > PASSWORD_BYTES_MAX {
-        return Err(unusable("the password is longer than 72 bytes"));
+        return Err(InitialRootError::TooLong(path.clone()));
     }
     Ok(password)
 }
@@ -139,8 +134,7 @@ pub(super) async fn enable_auth(
             continue;
         }
 
-        let request = next_request(member, config).await.map_err(BootError::Bootstrap)?;
-        let Some(request) = request else {
+        let Some(request) = next_request(member, config).await? else {
             member.log_barrier.passed().await;
             return Ok(remove_marker(fs, config)?);
         };
@@ -163,7 +157,7 @@ pub(super) async fn enable_auth(
 async fn next_request(
     member: &NodeHandle,
     config: &Config,
-) -> Result<Option<InternalRaftRequest>, String> {
+) -> Result<Option<InternalRaftRequest>, InitialRootError> {
     let view = member.view();
     let hash = initial_hash(view.auth());
     let mut stage = stage(view.auth().is_enabled(), view.auth().revision(), hash.is_some());
@@ -200,18 +194,15 @@ async fn next_request(
 }
 
 /// Returns the request that adds the user root with the hash of the initial password.
-async fn add_root(view: &View, config: &Config) -> Result<AuthUserAddRequest, String> {
+async fn add_root(view: &View, config: &Config) -> Result<AuthUserAddRequest, InitialRootError> {
     // etcd 3.4 ignores a hashed password, and would let root log in without one.
     if view.membership().version().is_some_and(|version| version.allows_etcd_3_4()) {
-        let reason = "--initial-root-password-file needs etcd 3.5 or later on all members; if \
-                      they have it, run `etcdctl downgrade cancel`";
-        return Err(format!("{reason}{OTHER_NAMES}"));
+        return Err(InitialRootError::OldCluster);
     }
 
     let password = read_password(config)?;
     let cost = config.bcrypt_cost;
-    let hashed = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await;
-    let hash = hashed.map_err(|error| error.to_string())??;
+    let hash = tokio::task::spawn_blocking(move || hash_password(&password, cost)).await??;
 
     Ok(AuthUserAddRequest {
         name: ROOT.to_owned(),
@@ -241,14 +232,14 @@ fn initial_hash(auth: &Auth) -> Option<String> {
     is_initial.then(|| String::from_utf8_lossy(&hash).into_owned())
 }
 
-fn hash_password(password: &str, cost: usize) -> Result<String, String> {
+fn hash_password(password: &str, cost: usize) -> Result<String, InitialRootError> {
     let mut salt = [0; 16];
-    aws_lc_rs::rand::fill(&mut salt).map_err(|_| "cannot generate a random salt")?;
+    aws_lc_rs::rand::fill(&mut salt).map_err(|_| InitialRootError::Salt)?;
     salt[..SALT_PREFIX.len()].copy_from_slice(&SALT_PREFIX);
 
     // As for other passwords, an invalid cost means the default.
     let cost = u32::try_from(cost).ok().filter(|cost| (4..=31).contains(cost)).unwrap_or(10);
-    let parts = bcrypt::hash_with_salt(password, cost, salt).map_err(|error| error.to_string())?;
+    let parts = bcrypt::hash_with_salt(password, cost, salt)?;
     Ok(parts.format_for_version(bcrypt::Version::TwoA))
 }
 

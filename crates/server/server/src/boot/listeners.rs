@@ -18,10 +18,6 @@ use super::client_sockets::ClientSockets;
 use super::error::BootError;
 use super::sockets;
 
-/// etcd's error message for an HTTPS metrics URL without a certificate.
-const METRICS_WITHOUT_TLS: &str =
-    "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url";
-
 /// All listeners of a member. They are bound before the data directory is opened.
 pub(super) struct Listeners {
     pub(super) client: RefCell<ClientSockets>,
@@ -61,7 +57,7 @@ pub(super) fn bind(config: &Config) -> Result<Listeners, BootError> {
         return Err(BootError::Logged);
     }
 
-    check_metrics_tls(config, settings).map_err(BootError::Tls)?;
+    check_metrics_tls(config, settings)?;
     let metrics = bind_metrics(config, settings)?;
 
     Ok(Listeners { client: RefCell::new(ClientSockets::new(client)), peer, metrics })
@@ -134,9 +130,9 @@ pub(crate) fn client_and_metrics_urls(config: &Config) -> Vec<Url> {
 pub(crate) fn check_metrics_tls(
     config: &Config,
     settings: Option<&TlsOptions>,
-) -> Result<(), String> {
+) -> Result<(), BootError> {
     if settings.is_none() && config.listen_metrics_urls.iter().any(Url::is_tls) {
-        return Err(METRICS_WITHOUT_TLS.to_owned());
+        return Err(BootError::MetricsWithoutTls);
     }
     Ok(())
 }

@@ -110,8 +110,7 @@ pub(super) fn recover_member(
 fn prepare_directories(context: &BootContext<'_>) -> Result<(), BootError> {
     let BootContext { config, storage, fs, dir, .. } = *context;
     if storage.is_on_disk() {
-        data_dir::prepare(fs.as_ref(), Path::new(&config.data_dir))
-            .map_err(BootError::Bootstrap)?;
+        data_dir::prepare(fs.as_ref(), Path::new(&config.data_dir))?;
     } else {
         fs.create_dir_all(&config.member_dir())?;
     }

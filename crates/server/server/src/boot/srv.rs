@@ -8,8 +8,10 @@
 
 use quoin_client::{Target, look_up_service};
 use quoin_config::{Config, Url, url_strings};
-use quoin_gocompat::quote;
 use quoin_log::{self as log, record};
+use quoin_socket::resolver::LookupError;
+
+use super::error::SrvError;
 
 /// An SRV service under which a domain may list its members.
 struct SrvService {
@@ -33,23 +35,24 @@ const SERVICES: [SrvService; 2] = [
 /// socket address.
 ///
 /// # Errors
-/// Returns etcd's error message if the records list no members or do not include this one.
+/// Fails if the records list no members or do not include this one.
 pub(super) async fn initial_cluster(
     config: &Config,
-    mut resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<String, String> {
+    mut resolve: impl FnMut(&Url) -> Result<String, LookupError>,
+) -> Result<String, SrvError> {
     let mut members = Vec::new();
     let mut failures = Vec::new();
     for service in &SERVICES {
         match look_up_members(config, service, &mut resolve).await {
             Ok(found) => members.extend(found),
-            Err(reason) => failures.push(reason),
+            Err(error) => failures.push(error),
         }
     }
 
-    let failure = failures.join("\n");
-    if !failures.is_empty() {
-        log::warn!("failed to resolve during SRV discovery", "error" => failure.clone());
+    let has_failed = !failures.is_empty();
+    let failure = SrvError::Services(failures);
+    if has_failed {
+        log::warn!("failed to resolve during SRV discovery", "error" => failure.to_string());
     }
     if members.is_empty() {
         return Err(failure);
@@ -61,8 +64,7 @@ pub(super) async fn initial_cluster(
 
     let own = format!("{}=", config.name);
     if !members.iter().any(|member| member.starts_with(&own)) {
-        let name = quote(&config.name);
-        return Err(format!("cannot find local etcd member {name} in SRV records"));
+        return Err(SrvError::NotListed(config.name.clone()));
     }
     Ok(members.join(","))
 }
@@ -71,13 +73,13 @@ pub(super) async fn initial_cluster(
 async fn look_up_members(
     config: &Config,
     service: &SrvService,
-    resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<Vec<String>, String> {
+    resolve: impl FnMut(&Url) -> Result<String, LookupError>,
+) -> Result<Vec<String>, SrvError> {
     let name = service_name(service.name, &config.discovery_srv_name);
-    let targets = look_up_service(&name, &config.discovery_srv).await;
+    let targets = look_up_service(&name, &config.discovery_srv).await.map_err(SrvError::Query);
     let found = targets
         .and_then(|targets| members_at(config, &targets, service.scheme, resolve))
-        .map_err(|reason| format!("error querying DNS SRV records for _{name} {reason}"));
+        .map_err(|error| SrvError::Service(name.clone(), Box::new(error)));
 
     let mut line = record!(
         Info,
@@ -87,10 +89,10 @@ async fn look_up_members(
         "server-name" => &config.name,
         "discovery-srv" => &config.discovery_srv,
         "advertise-peer-urls" => url_strings(&config.initial_advertise_peer_urls),
-        "found-cluster" => found.clone().unwrap_or_default(),
+        "found-cluster" => found.as_deref().unwrap_or_default(),
     );
-    if let Err(reason) = &found {
-        line = line.with("error", reason.clone());
+    if let Err(error) = &found {
+        line = line.with("error", error.to_string());
     }
     log::write(&line);
     found
@@ -106,8 +108,8 @@ fn members_at(
     config: &Config,
     targets: &[Target],
     scheme: &str,
-    mut resolve: impl FnMut(&Url) -> Result<String, String>,
-) -> Result<Vec<String>, String> {
+    mut resolve: impl FnMut(&Url) -> Result<String, LookupError>,
+) -> Result<Vec<String>, SrvError> {
     let advertised = &config.initial_advertise_peer_urls;
     let own: Vec<String> = advertised.iter().map(&mut resolve).collect::<Result<_, _>>()?;
 
@@ -117,12 +119,13 @@ fn members_at(
     for target in targets {
         // SRV targets are fully qualified with a trailing dot, which URLs omit.
         let host = target.host.trim_end_matches('.');
-        let url = Url::parse(&format!("{scheme}://{host}:{}", target.port));
-        let address = url.and_then(|url| resolve(&url).map(|address| (url, address)));
-        let (url, address) = match address {
+        let url =
+            Url::parse(&format!("{scheme}://{host}:{}", target.port)).map_err(SrvError::Target);
+        let address = url.and_then(|url| Ok((resolve(&url)?, url)));
+        let (address, url) = match address {
             Ok(found) => found,
-            Err(reason) => {
-                failure = Some(reason);
+            Err(error) => {
+                failure = Some(error);
                 continue;
             }
         };
@@ -135,16 +138,13 @@ fn members_at(
         if advertised[position].scheme() == url.scheme() {
             members.push(format!("{}={url}", config.name));
         } else {
-            failure = Some(format!(
-                "bootstrap at {url} from DNS for etcd-server has scheme mismatch with expected \
-                 peer {}",
-                advertised[position]
-            ));
+            let expected = Box::new(advertised[position].clone());
+            failure = Some(SrvError::SchemeMismatch(Box::new(url), expected));
         }
     }
 
     match failure {
-        Some(reason) if members.is_empty() => Err(reason),
+        Some(error) if members.is_empty() => Err(error),
         _ => Ok(members),
     }
 }
@@ -154,10 +154,10 @@ mod tests {
     use super::*;
 
     /// A fake resolver that maps the host `hN` to the address `N`.
-    fn resolve(url: &Url) -> Result<String, String> {
+    fn resolve(url: &Url) -> Result<String, LookupError> {
         match url.host().strip_prefix('h') {
             Some(address) => Ok(format!("{address}:{}", url.port_text())),
-            None => Err("no such host".to_owned()),
+            None => Err(LookupError::unknown(url.host())),
         }
     }
 
@@ -173,7 +173,7 @@ mod tests {
         let targets: Vec<Target> = hosts.iter().map(target).collect();
         let found = members_at(&config, &targets, scheme, resolve);
         let expected = expected.map(|members| members.iter().map(|&it| it.to_owned()).collect());
-        assert_eq!(found, expected.map_err(str::to_owned));
+        assert_eq!(found.map_err(|error| error.to_string()), expected.map_err(str::to_owned));
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
         let members = ["0=http://h7:2380", "a=http://h1:2380", "1=http://h8:2380"];
         check("http", &["h7.", "h1.", "h8."], Ok(&members));
         check("http", &["h7.", "x."], Ok(&members[..1]));
-        check("http", &["x."], Err("no such host"));
+        check("http", &["x."], Err("lookup x: no such host"));
         check(
             "https",
             &["h1."],

@@ -1,5 +1,6 @@
 //! Turns the results and log records of startup steps into problems.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::sync::Arc;
 
@@ -63,11 +64,12 @@ impl Report {
     }
 
     /// Adds the error of a startup step, and everything logged since the previous step.
-    pub(super) fn step<T>(&mut self, flags: &[&str], result: Result<T, String>) -> Option<T> {
+    pub(super) fn step<T>(&mut self, flags: &[&str], result: Result<T, impl Display>) -> Option<T> {
         self.add_logged(flags);
         match result {
             Ok(value) => Some(value),
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 if self.names_bad_file(&reason) {
                     self.needed_bad_file.get_or_insert_with(|| reason.clone());
                 }

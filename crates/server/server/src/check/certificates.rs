@@ -14,6 +14,7 @@ use quoin_tls::{
 use tokio::net::UnixStream;
 
 use super::capture::{CheckPurpose, GENERATED, Report};
+use crate::boot::BootError;
 use crate::boot::listeners::{check_metrics_tls, client_and_metrics_urls};
 
 /// A certificate that expires within this many days is reported, as by `etcdctl diagnose`.
@@ -109,8 +110,8 @@ fn check_ca(flag: &str, file: &str, weak: ProblemSeverity, report: &mut Report) 
         return;
     }
 
-    if let Err(reason) = connector_trusting(file) {
-        report.add(report.mistake(), &[flag], reason);
+    if let Err(error) = connector_trusting(file) {
+        report.add(report.mistake(), &[flag], error.to_string());
     }
     for reason in unsupported_keys_of_file(file) {
         let message = format!(
@@ -124,8 +125,9 @@ fn check_ca(flag: &str, file: &str, weak: ProblemSeverity, report: &mut Report) 
 }
 
 /// Returns a connector that trusts the CAs in `ca_file`, or the system's if that is empty.
-fn connector_trusting(ca_file: &str) -> Result<Connector, String> {
+fn connector_trusting(ca_file: &str) -> Result<Connector, BootError> {
     Connector::new(TlsOptions { trusted_ca_file: ca_file.to_owned(), ..TlsOptions::default() })
+        .map_err(BootError::Tls)
 }
 
 /// Returns a configuration in which auto TLS writes nothing. The loaders then validate the other
@@ -147,10 +149,11 @@ fn without_generation(config: &Config) -> Config {
     config
 }
 
-fn client_acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, String> {
-    let settings = tls::settings(config)?;
+fn client_acceptor(config: &Config) -> Result<Option<Arc<Acceptor>>, BootError> {
+    let settings = tls::settings(config).map_err(BootError::Tls)?;
     check_metrics_tls(config, settings.as_ref())?;
     tls::acceptor(settings.as_ref(), &client_and_metrics_urls(config), AlpnProtocols::default())
+        .map_err(BootError::Tls)
 }
 
 /// Connects to the certificate under each advertised name. Returns whether it is within its

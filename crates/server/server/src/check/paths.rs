@@ -3,12 +3,13 @@
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quoin_config::Config;
 use quoin_config::ProblemSeverity::Error;
 use quoin_gocompat::{read_file, system_error};
 use quoin_log::LogOutput;
+use quoin_vfs::OsFs;
 use rustix::fs::{Access, access};
 
 use super::capture::Report;
@@ -20,6 +21,21 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 const PEM_STARTS: [&str; 2] = ["-----BEGIN", "LS0tLS1CRUdJTi"];
 /// Replaces a path that is really a key.
 const HIDDEN: &str = "(hidden)";
+
+/// The reason why a member could not write to a path.
+#[derive(Debug, thiserror::Error)]
+enum UnwritableError {
+    #[error("{0} is not a directory")]
+    NotDirectory(PathBuf),
+    #[error("{0} is a directory")]
+    Directory(PathBuf),
+    #[error("the directory of {0} does not exist")]
+    NoParent(PathBuf),
+    #[error("cannot use {path}: {}", system_error(.source))]
+    Metadata { path: PathBuf, source: io::Error },
+    #[error("cannot write to {path}: {}", system_error(.source))]
+    Denied { path: PathBuf, source: io::Error },
+}
 
 /// Returns the settings that name files which every start may read.
 fn input_files(config: &mut Config) -> [(&'static str, &mut String); 14] {
@@ -116,36 +132,36 @@ fn check_member_directories(config: &Config, report: &mut Report) {
 
     // This logs its findings, which the next step collects.
     data_dir::check_contents(&config.data_dir).ok();
-    let found = data_dir::holds_member(config).map_err(|error| error.to_string());
-    report.step(&["data-dir", "wal-dir"], found);
+    if report.step(&["data-dir", "wal-dir"], data_dir::holds_member(config)).is_some() {
+        report.step(&["data-dir"], data_dir::check_not_conceded(&OsFs, &data_dir::of(config)));
+    }
 }
 
 /// Checks that `dir` is a writable directory, or that its closest existing ancestor is.
-fn can_create_in(dir: &Path) -> Result<(), String> {
+fn can_create_in(dir: &Path) -> Result<(), UnwritableError> {
     let mut ancestors = dir.ancestors().map(or_current);
     let existing = ancestors.find(|path| path.symlink_metadata().is_ok()).unwrap_or(dir);
     match fs::metadata(existing) {
-        Ok(found) if !found.is_dir() => Err(format!("{} is not a directory", existing.display())),
+        Ok(found) if !found.is_dir() => Err(UnwritableError::NotDirectory(existing.to_owned())),
         Ok(_) => is_permitted(existing, Access::WRITE_OK | Access::EXEC_OK),
-        Err(error) => Err(format!("cannot use {}: {}", existing.display(), system_error(&error))),
+        Err(source) => Err(UnwritableError::Metadata { path: existing.to_owned(), source }),
     }
 }
 
 /// Checks that `file` can be written. `creates_dir` is true if startup creates its directory.
-fn can_append(file: &Path, creates_dir: bool) -> Result<(), String> {
+fn can_append(file: &Path, creates_dir: bool) -> Result<(), UnwritableError> {
     let dir = or_current(file.parent().unwrap_or(file));
     match fs::metadata(file) {
-        Ok(found) if found.is_dir() => Err(format!("{} is a directory", file.display())),
+        Ok(found) if found.is_dir() => Err(UnwritableError::Directory(file.to_owned())),
         Ok(_) => is_permitted(file, Access::WRITE_OK),
         Err(_) if creates_dir || dir.exists() => can_create_in(dir),
-        Err(_) => Err(format!("the directory of {} does not exist", file.display())),
+        Err(_) => Err(UnwritableError::NoParent(file.to_owned())),
     }
 }
 
-fn is_permitted(path: &Path, wanted: Access) -> Result<(), String> {
-    access(path, wanted).map_err(|error| {
-        format!("cannot write to {}: {}", path.display(), system_error(&io::Error::from(error)))
-    })
+fn is_permitted(path: &Path, wanted: Access) -> Result<(), UnwritableError> {
+    access(path, wanted)
+        .map_err(|error| UnwritableError::Denied { path: path.to_owned(), source: error.into() })
 }
 
 /// Returns `.` for the empty path, which is the parent of a bare file name.

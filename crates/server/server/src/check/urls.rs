@@ -6,6 +6,7 @@ use quoin_config::ProblemSeverity::{Error, Warning};
 use quoin_config::{ClusterState, Config, Url};
 
 use super::capture::Report;
+use crate::boot::BootError;
 use crate::boot::bootstrap::check_not_replica;
 use crate::network::resolve_host;
 
@@ -41,15 +42,16 @@ fn check_initial_cluster(config: &Config, has_run: bool, report: &mut Report) {
     }
 
     let checked = match config.initial_cluster_state {
-        ClusterState::New => check_not_replica(config).and(config.check_bootstrap(resolve_host)),
-        ClusterState::Existing => config.check_join(),
+        ClusterState::New => check_not_replica(config)
+            .and(config.check_bootstrap(resolve_host).map_err(BootError::Bootstrap)),
+        ClusterState::Existing => config.check_join().map_err(BootError::Bootstrap),
     };
-    let Err(reason) = checked else { return };
+    let Err(error) = checked else { return };
 
     if has_run {
-        report.add(Warning, &FLAGS, format!("{reason}; a member that has data ignores this"));
+        report.add(Warning, &FLAGS, format!("{error}; a member that has data ignores this"));
     } else {
-        report.add(Error, &FLAGS, reason);
+        report.add(Error, &FLAGS, error.to_string());
     }
 }
 
