@@ -60,7 +60,7 @@ fn user_of(authenticator: &Authenticator, token: &str) -> Option<RequestUser> {
 }
 
 fn authenticator(tokens: &str) -> Authenticator {
-    let settings = AuthSettings { tokens, token_ttl: Duration::from_secs(86_400), bcrypt_cost: 4 };
+    let settings = AuthSettings { tokens, token_ttl: Duration::from_hours(24), bcrypt_cost: 4 };
     Authenticator::new(settings).expect("the settings are valid")
 }
 

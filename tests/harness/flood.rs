@@ -17,7 +17,7 @@ use crate::frames::{
 
 /// Number of RPCs sent in one write.
 const BATCH: u32 = 64;
-const TIMEOUT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_mins(10);
 /// How often a writer thread checks the stop flag.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -211,7 +211,7 @@ impl UnfinishedCalls {
         }));
         let shared = Arc::clone(&windows);
         std::thread::spawn(move || {
-            while let Ok(Some(frame)) = reader.next(Duration::from_secs(600)) {
+            while let Ok(Some(frame)) = reader.next(Duration::from_mins(10)) {
                 shared.lock().expect("the mutex is not poisoned").take(&frame);
             }
             shared.lock().expect("the mutex is not poisoned").is_over = true;

@@ -23,7 +23,7 @@ use crate::temp_dir::TempDir;
 use crate::{load, rpc, wait};
 
 /// General timeout, generous enough for a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The keys at one revision, and the time span of the write that created the revision.
 #[derive(Clone, Debug)]

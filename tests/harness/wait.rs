@@ -7,7 +7,7 @@ use std::fmt::{Debug, Display};
 use std::time::{Duration, Instant};
 
 /// How long a wait lasts at most. It allows for unoptimized programs on a busy machine.
-pub const DEADLINE: Duration = Duration::from_secs(120);
+pub const DEADLINE: Duration = Duration::from_mins(2);
 
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);

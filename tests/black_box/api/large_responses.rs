@@ -28,7 +28,7 @@ fn start() -> (Cluster, String) {
 }
 
 fn kv(url: &str) -> rpc::Kv {
-    rpc::kv(rpc::channel(url, Duration::from_secs(120))).max_decoding_message_size(usize::MAX)
+    rpc::kv(rpc::channel(url, Duration::from_mins(2))).max_decoding_message_size(usize::MAX)
 }
 
 fn repeated_list(count: usize) -> TxnRequest {

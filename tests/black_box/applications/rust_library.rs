@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 /// The limit for anything that must happen.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Longer than any test, so that expiry cannot hide a missing release.
-const LONG_TTL: Duration = Duration::from_secs(600);
+const LONG_TTL: Duration = Duration::from_mins(10);
 
 fn start(size: usize) -> (Cluster, Client) {
     let cluster = Cluster::start(&programs::subject_etcd(), size, "library");

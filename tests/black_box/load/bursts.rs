@@ -18,7 +18,7 @@ use quoin_tests::{programs, rpc};
 use tokio::task::JoinSet;
 
 const CALLERS: usize = 1000;
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_mins(2);
 
 fn alone(label: &str) -> (Cluster, String) {
     Cluster::alone(&programs::subject_etcd(), label, &[])

@@ -14,7 +14,7 @@ use quoin_tests::member_files::{store_files, wait_for_checkpoint};
 use quoin_tests::programs::{reference_etcd, subject_etcd, subject_etcdutl};
 use quoin_tests::rng::Rng;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_mins(2);
 const KEYS: usize = 12;
 const REBUILT: &str = "rebuilt this member from its peers";
 const FORCE: &str = "force-new-cluster";

@@ -46,7 +46,7 @@ const BACKOFF: Duration = Duration::from_millis(25);
 /// already proposed.
 const WRITE_RETRY_MARGIN: Duration = Duration::from_millis(100);
 /// A timeout long enough to mean "no deadline". Longer timeouts are clamped to it.
-pub(crate) const NO_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+pub(crate) const NO_TIMEOUT: Duration = Duration::from_hours(876000);
 
 /// A gRPC method and its retry policy.
 #[derive(Clone, Copy, Debug)]

@@ -3,8 +3,8 @@
 mod credentials;
 mod streams;
 
+use std::assert_matches;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,7 +87,7 @@ async fn respond(
     request: Request<Incoming>,
     script: Arc<Mutex<VecDeque<MockAction>>>,
     notes: Arc<Mutex<Vec<String>>>,
-) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
+) -> Result<Response<BoxBody<Bytes, !>>, !> {
     let version = request.headers()["client-api-version"].to_str().unwrap();
     let token = request.headers().get("token").map(|token| token.to_str().unwrap());
     let token = token.map_or_else(String::new, |token| format!(" {token}"));
@@ -376,7 +376,7 @@ async fn non_http2_port_never_becomes_ready() {
     let soon = Some(Duration::from_millis(200));
     let options = Options { command_timeout: soon, ..options(&[&endpoint]) };
     let error = Client::connect(options).unwrap().put(put()).await.unwrap_err();
-    assert!(matches!(&error, Error::Deadline { unreachable: Some(_) }), "{error:?}");
+    assert_matches!(&error, Error::Deadline { unreachable: Some(_) });
     server.abort();
 }
 

@@ -9,7 +9,6 @@ mod login;
 mod transcode;
 mod upstream;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -94,7 +93,7 @@ impl RemoteConsole {
                 let _permit = permit;
                 let service = service_fn(|request| async {
                     let response = remote.handle(request).await;
-                    Ok::<_, Infallible>(response.unwrap_or_else(|status| error_response(&status)))
+                    Ok::<_, !>(response.unwrap_or_else(|status| error_response(&status)))
                 });
 
                 let mut server = http1::Builder::new();

@@ -81,6 +81,8 @@ fn value_of(node: &YamlNode) -> Result<Value, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use crate::{DecodedValue, UnreadableValue, YamlNode, open, replace};
 
     const STORED: &[u8] =
@@ -101,7 +103,7 @@ mod tests {
     fn truncated_and_deeply_nested_values_are_rejected() {
         let deep = [&STORED[..3], &[0x81; 100_000]].concat();
         for value in (3..STORED.len()).map(|length| &STORED[..length]).chain([&deep[..]]) {
-            assert!(matches!(open(value), Err(UnreadableValue::Malformed(_))), "{}", value.len());
+            assert_matches!(open(value), Err(UnreadableValue::Malformed(_)), "{}", value.len());
         }
     }
 }

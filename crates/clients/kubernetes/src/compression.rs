@@ -65,6 +65,8 @@ fn malformed(reason: &str) -> UnreadableValue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use flate2::Compression;
     use flate2::bufread::DeflateEncoder;
     use prost::encoding::encode_varint;
@@ -124,6 +126,6 @@ mod tests {
     #[test]
     fn open_expands_nothing() {
         let error = open(&deflated(OBJECT, OBJECT.len())).unwrap_err();
-        assert!(matches!(error, UnreadableValue::Compressed(_)), "{error}");
+        assert_matches!(error, UnreadableValue::Compressed(_), "{error}");
     }
 }

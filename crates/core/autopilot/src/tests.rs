@@ -1,5 +1,6 @@
 //! The rules by example. The simulator checks them under faults.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use super::*;
@@ -257,7 +258,7 @@ fn blank_node_waits_for_probes_before_it_founds() {
     for is_probed in [false, true] {
         let mut node = Newcomer::new(profile(1, 1), settings(&[]), true);
         for now_ms in [0, 500, 1000, 1500] {
-            assert!(matches!(node.round(&[], now_ms), NewcomerStep::Wait(_)), "{now_ms}");
+            assert_matches!(node.round(&[], now_ms), NewcomerStep::Wait(_), "{now_ms}");
         }
         if is_probed {
             node.respond(
@@ -320,7 +321,7 @@ fn advice_names_the_longest_log_even_if_it_is_not_applied() {
     let step = Newcomer::new(profile(9, 3), settings(&[]), true).round(&probes, 0);
     let expected = "start or reconnect the voters that do not respond and may have newer data: n1, \
                     n4, n5. Only if their disks are permanently lost, restart only n2,";
-    assert!(matches!(&step, NewcomerStep::Wait(text) if text.starts_with(expected)), "{step:?}");
+    assert_matches!(&step, NewcomerStep::Wait(text) if text.starts_with(expected));
 }
 
 #[test]

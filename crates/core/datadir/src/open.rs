@@ -4,6 +4,7 @@
 //! offending file. It accepts less only if it is forced or no peers can rebuild it, and then
 //! reports what is missing.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use quoin_raft::{Index, SnapshotMeta};
@@ -155,7 +156,7 @@ pub fn set_aside_if_removed(
     }
 
     let step = unfinished_move(&overview, &StartFlags { rejoins, ..StartFlags::default() })?;
-    assert!(matches!(step, Some(Step::SetAside)), "a removed member is set aside or refused");
+    assert_matches!(step, Some(Step::SetAside), "a removed member is set aside or refused");
 
     let _lock = Wal::lock(fs, &dir.wal())?;
     autopilot::set_aside(fs, dir)?;

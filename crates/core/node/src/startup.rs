@@ -31,7 +31,7 @@ pub(crate) mod tests;
 
 /// The longest wait for the other voters to become a healthy quorum. Members that lost power
 /// together restart together, and one of them may have to be rebuilt first.
-pub const QUORUM_WAIT_MAX: Duration = Duration::from_secs(300);
+pub const QUORUM_WAIT_MAX: Duration = Duration::from_mins(5);
 
 /// The maximum number of voters to ask because a peer lists them.
 const LISTED_MAX: usize = 32;

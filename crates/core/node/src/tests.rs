@@ -3,6 +3,7 @@
 
 mod retries;
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -268,7 +269,7 @@ fn member_with_missing_wal_does_not_bootstrap_again() {
     drop(start(&fs, &elsewhere).expect("a member with a separate WAL directory starts"));
     // There is no checkpoint yet.
     let Err(refused) = start(&fs, &dir) else { panic!("the member bootstrapped again") };
-    assert!(matches!(&refused, RecoverError::NoLog { .. }), "{refused}");
+    assert_matches!(&refused, RecoverError::NoLog { .. }, "{refused}");
     let text = refused.to_string();
     assert!(text.contains("/data/member/store") && text.contains("/data/member/wal"), "{text}");
     assert!(text.contains("etcdutl salvage"), "the store may be the only copy: {text}");
@@ -286,7 +287,7 @@ fn member_with_missing_wal_does_not_bootstrap_again() {
     store.apply(1, 1, EntryData::Normal(&empty)).expect("an empty entry is valid");
     let checkpoint = store.checkpoint(quoin_store::StoredConfState::default());
     checkpoint.write(fs.as_ref(), &dir.store()).expect("in-memory writes succeed");
-    assert!(matches!(start(&fs, &dir), Err(RecoverError::NoLog { .. })));
+    assert_matches!(start(&fs, &dir), Err(RecoverError::NoLog { .. }));
 }
 
 /// A first startup that crashes before the WAL is durable must not block the next startup.
@@ -500,7 +501,7 @@ fn apply_stops_at_first_fatal_entry() {
     let append = Message { to: NodeId(1), from: NodeId(2), term: Term(2), body };
     node.step(append).expect("a leader may append");
     let fatal = (0..5).find_map(|_| turn(&mut node, &mut wal).fatal);
-    assert!(matches!(fatal, Some(NodeFatal::Apply(_))), "{fatal:?}");
+    assert_matches!(fatal, Some(NodeFatal::Apply(_)));
     assert_eq!(node.status().applied, Index(2));
 }
 

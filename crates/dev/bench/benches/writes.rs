@@ -9,7 +9,6 @@
 //! WAL is written to `TMPDIR`, which should be an in-memory file system. Queues, gRPC and sync
 //! latency are not measured.
 
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -272,7 +271,7 @@ impl Consensus {
 
 impl Environment for Consensus {
     type Clients = ClientIds;
-    type StopReason = Infallible;
+    type StopReason = !;
 
     fn node(&mut self) -> &mut Node<ClientIds> {
         &mut self.node
@@ -286,7 +285,7 @@ impl Environment for Consensus {
         LeaderLink::Extended
     }
 
-    fn begin_turn(&mut self) -> Result<(), Infallible> {
+    fn begin_turn(&mut self) -> Result<(), !> {
         Ok(())
     }
 
@@ -294,20 +293,20 @@ impl Environment for Consensus {
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
-    fn send(&mut self, _: Vec<Message>) -> Result<(), Infallible> {
+    fn send(&mut self, _: Vec<Message>) -> Result<(), !> {
         Ok(())
     }
 
-    fn write_log(&mut self, work: LogWork) -> Result<(), Infallible> {
+    fn write_log(&mut self, work: LogWork) -> Result<(), !> {
         self.to_log.send(work).expect("the log thread is running");
         Ok(())
     }
 
-    fn publish_v2(&mut self, _: V2Changes) -> Result<(), Infallible> {
+    fn publish_v2(&mut self, _: V2Changes) -> Result<(), !> {
         Ok(())
     }
 
-    fn publish(&mut self, published: PublishedView) -> Result<(), Infallible> {
+    fn publish(&mut self, published: PublishedView) -> Result<(), !> {
         // Holding the view forces the next turn to copy on write, as in a server.
         self.view = Some(published.view);
         Ok(())
@@ -315,7 +314,7 @@ impl Environment for Consensus {
 
     fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), !> {
         if let NodeEvent::Checkpoint(meta, checkpoint) = event {
             let written = self.write_checkpoint(meta, checkpoint);
             self.node.checkpointed(Some(written));
@@ -323,7 +322,7 @@ impl Environment for Consensus {
         Ok(())
     }
 
-    fn complete(&mut self, completions: Vec<Completion<ClientIds>>) -> Result<(), Infallible> {
+    fn complete(&mut self, completions: Vec<Completion<ClientIds>>) -> Result<(), !> {
         if !completions.is_empty() {
             self.to_clients.send(completions).expect("the client thread is running");
         }

@@ -17,7 +17,7 @@ const BATCH_OBJECTS: usize = 128;
 const BATCH_BYTES: usize = 512 << 10;
 const BATCHES_IN_FLIGHT: usize = 16;
 /// The preload fails after this long without a response.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Number of failed batches that are sent again before the preload fails.
 const MAX_RETRIES: usize = 1000;
 

@@ -24,7 +24,7 @@ const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
 /// Timeout for counting the leased keys on a busy server.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The benchmark fails if leases remain this long after their deadline.
-const MAX_LATENESS: Duration = Duration::from_secs(1800);
+const MAX_LATENESS: Duration = Duration::from_mins(30);
 
 /// Options for the lease expiry benchmark.
 #[derive(Clone, Debug)]

@@ -392,6 +392,8 @@ fn nanoseconds(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -438,7 +440,7 @@ mod tests {
             LoadOptions { streams: 0, ..options(endpoint) },
             LoadOptions { streams: 2, mode: RequestMode::V2Set, ..options(endpoint) },
         ] {
-            assert!(matches!(run(&invalid), Err(Error::Usage(_))));
+            assert_matches!(run(&invalid), Err(Error::Usage(_)));
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::process;
 use crate::workload::{KeySequence, RequestMode, Template};
 
 /// Timeout for all watchers to be accepted, and again for all to receive their events.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// Idle time before the server's memory is sampled.
 const SETTLE: Duration = Duration::from_secs(2);
 /// Poll timeout, which bounds how long deadlines go unchecked.

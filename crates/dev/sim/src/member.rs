@@ -1,7 +1,6 @@
 //! A simulated machine: a disk that survives crashes, and the process that runs on it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -161,7 +160,7 @@ impl ClientWaiters for Requests {
     type Read = u64;
     type Lease = u64;
     /// The workload never lists leases, which would only exercise read ordering.
-    type LeaseList = Infallible;
+    type LeaseList = !;
 
     fn is_abandoned(waiter: &SimWaiter) -> bool {
         waiter.has_left.load(Ordering::Relaxed)

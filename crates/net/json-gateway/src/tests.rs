@@ -1,5 +1,7 @@
 //! Checks request and response conversion against results recorded from etcd 3.7.1.
 
+use std::assert_matches;
+
 use prost::Message as _;
 use quoin_api::etcdserverpb::alarm_request::AlarmAction;
 use quoin_api::etcdserverpb::compare::TargetUnion;
@@ -216,7 +218,7 @@ fn stream_body_holds_consecutive_requests() {
 fn whitespace_between_requests_is_not_buffered() {
     let mut reader = RequestReader::new(method("watch"));
     reader.push(b"{}\n");
-    assert!(matches!(reader.next_request(), Ok(Some(_))));
+    assert_matches!(reader.next_request(), Ok(Some(_)));
     assert_eq!((reader.next_request(), reader.buffered_bytes()), (Ok(None), 0));
     reader.push(b" {");
     assert_eq!((reader.next_request(), reader.buffered_bytes()), (Ok(None), 2));

@@ -29,7 +29,7 @@ struct Chunked(Bytes);
 
 impl HttpBody for Chunked {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,

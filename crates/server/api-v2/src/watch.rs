@@ -359,7 +359,7 @@ impl WatchRegistry {
 
 impl HttpBody for V2WatchBody {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn poll_frame(
         self: Pin<&mut Self>,

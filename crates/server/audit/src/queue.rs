@@ -6,6 +6,7 @@
 //! The serving thread formats each line. Per-thread buffers would need merging, formatting on the
 //! writer's thread would keep values in memory, and the logger makes a system call per line.
 
+use std::fmt::NumBuffer;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Condvar, Mutex};
@@ -121,7 +122,7 @@ impl Timestamps {
         lines.extend_from_slice(self.cached_prefix.as_bytes());
         // Zero-pad to six digits: add a leading 1, then skip it.
         let micros = 1_000_000 + since_epoch.subsec_micros();
-        lines.extend_from_slice(&itoa::Buffer::new().format(micros).as_bytes()[1..]);
+        lines.extend_from_slice(&micros.format_into(&mut NumBuffer::new()).as_bytes()[1..]);
         lines.extend_from_slice(b"Z\",");
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! Invariant: for any client input, a record is one line of valid JSON of bounded length.
 
+use std::fmt::NumBuffer;
 use std::net::SocketAddr;
 use std::ops::Range;
 
@@ -51,10 +52,10 @@ impl AuditRecord {
             Some(SocketAddr::V4(address)) => {
                 record.push("\"remote\":\"");
                 for (octet, after) in address.ip().octets().into_iter().zip(*b"...:") {
-                    record.push(itoa::Buffer::new().format(octet));
+                    record.push(octet.format_into(&mut NumBuffer::new()));
                     record.json.push(after);
                 }
-                record.push(itoa::Buffer::new().format(address.port()));
+                record.push(address.port().format_into(&mut NumBuffer::new()));
                 record.push("\",");
             }
             Some(SocketAddr::V6(address)) => {
@@ -129,7 +130,7 @@ impl AuditRecord {
     #[inline]
     pub fn number(&mut self, name: &'static str, number: i64) -> &mut Self {
         if number != 0 {
-            self.field(name, itoa::Buffer::new().format(number));
+            self.field(name, number.format_into(&mut NumBuffer::new()));
         }
         self
     }

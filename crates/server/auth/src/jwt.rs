@@ -36,7 +36,7 @@ use crate::keys::JwtKey;
 pub(crate) const INVALID_OPTIONS: &str = "auth: invalid auth options";
 
 /// Token lifetime if the `ttl` option is not set, as in etcd.
-const TTL_DEFAULT: Duration = Duration::from_secs(300);
+const TTL_DEFAULT: Duration = Duration::from_mins(5);
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Capacity of the cache of verified tokens. Clients send the same token with every request.
 const CACHED_TOKENS_MAX: usize = 4096;

@@ -21,7 +21,7 @@ const PREFIX_LETTERS: usize = 16;
 /// Maximum number of stored tokens.
 const TOKENS_MAX: usize = 1 << 18;
 /// Token lifetime if the configured TTL is zero, as in etcd.
-const TTL_DEFAULT: Duration = Duration::from_secs(300);
+const TTL_DEFAULT: Duration = Duration::from_mins(5);
 /// Minimum interval between sweeps for expired tokens.
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 

@@ -9,7 +9,7 @@ use quoin_store::{EntryData, Store};
 use super::*;
 
 pub(crate) const SIMPLE: AuthSettings<'_> =
-    AuthSettings { tokens: "simple", token_ttl: Duration::from_secs(3600), bcrypt_cost: 4 };
+    AuthSettings { tokens: "simple", token_ttl: Duration::from_hours(1), bcrypt_cost: 4 };
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -36,11 +36,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a defragmentation, whose client waits for 5 s by default.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a snapshot upload waits for the preceding log entries to be shipped.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+const LOG_TIMEOUT: Duration = Duration::from_mins(10);
 /// Maximum retry backoff of each thread.
 const MARK_BACKOFF_MAX: Duration = Duration::from_secs(1);
 const LOG_BACKOFF_MAX: Duration = Duration::from_secs(5);
-const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(30 * 60);
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_mins(30);
 
 /// A handle to a running continuous backup.
 pub struct Shipper {

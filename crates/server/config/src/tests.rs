@@ -738,7 +738,7 @@ fn etcd_sample_file_is_accepted() {
     assert!(!parsed.config.strict_reconfig_check);
     assert_eq!(
         parsed.config.auto_compaction(),
-        Ok(AutoCompaction::Periodic(Duration::from_secs(3600)))
+        Ok(AutoCompaction::Periodic(Duration::from_hours(1)))
     );
     let lines = lines(&parsed.notes);
     assert_eq!(
@@ -802,6 +802,13 @@ fn invalid_file_exits_with_code_1() {
     );
     let exit = parse(&["--config-file=c.yml"], &[], None).expect_err("there is no file");
     assert_eq!(error_of(&exit).as_deref(), Some("open c.yml: no such file or directory"));
+}
+
+#[test]
+fn unknown_key_is_logged_without_a_value_that_sticks_to_it() {
+    let text = "discovery-config: {client: {auth: {password:secret}}}";
+    let parsed = parse(&["--config-file=c.yml"], &[], Some(text)).expect("it is valid");
+    assert!(lines(&parsed.notes)[0].ends_with("key=discovery-config.client.auth.password"));
 }
 
 #[test]
@@ -1083,7 +1090,7 @@ fn auto_compaction_retention_is_parsed() {
         ]);
         assert_eq!(given.auto_compaction(), expected.map_err(str::to_owned), "{mode} {retention}");
     };
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     check("periodic", "0", Ok(AutoCompaction::Off));
     check("periodic", "", Ok(AutoCompaction::Off));
     check("periodic", "2", Ok(AutoCompaction::Periodic(2 * hour)));

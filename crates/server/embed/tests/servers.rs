@@ -1,5 +1,6 @@
 //! An application's view of embedded servers: storage, settings, errors and clusters.
 
+use std::assert_matches;
 use std::net::TcpListener;
 use std::path::Path;
 use std::time::Duration;
@@ -50,7 +51,7 @@ async fn data_directory_is_exclusive_and_survives_restarts() {
     for round in 0..3 {
         let server = builder.clone().start().unwrap();
         kv(&server).put(round.to_string(), "kept").await.unwrap();
-        assert!(matches!(builder.clone().start(), Err(Error::Start(_))));
+        assert_matches!(builder.clone().start(), Err(Error::Start(_)));
         assert_eq!(value(&server, "0").await, Some(b"kept".to_vec()));
         tokio::task::spawn_blocking(|| server.stop()).await.unwrap().unwrap();
     }
@@ -71,7 +72,7 @@ fn invalid_settings_name_the_flag() {
         ("help", "true", "not a setting"),
     ] {
         let error = Builder::in_memory().set(flag, value).start().unwrap_err();
-        assert!(matches!(&error, Error::Config(text) if text.contains(reason)), "{error}");
+        assert_matches!(&error, Error::Config(text) if text.contains(reason), "{error}");
     }
     let running = Builder::in_memory().start().unwrap();
     let error = Builder::in_memory().set("listen-client-urls", running.endpoint()).start();

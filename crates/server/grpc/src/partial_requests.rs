@@ -40,7 +40,7 @@ const RPC_OVERHEAD_BYTES: usize = 4 << 10;
 const CONNECTION_REQUESTS_MIN: usize = 2;
 const PROCESS_REQUESTS_MIN: usize = 8;
 /// How long a request may take to arrive completely, from its first bytes.
-const RECEIVE_TIMEOUT: Duration = Duration::from_secs(120);
+const RECEIVE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The process-wide budget for partially received requests.
 #[derive(Debug)]

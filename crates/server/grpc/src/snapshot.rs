@@ -41,7 +41,7 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// How long a client may stop reading even if no other snapshot is waiting. Its view prevents
 /// compacted data from being freed.
-const IDLE_MAX: Duration = Duration::from_secs(120);
+const IDLE_MAX: Duration = Duration::from_mins(2);
 /// How often each transfer is checked for a stalled client.
 const STALL_POLL: Duration = Duration::from_secs(1);
 /// The number of file bytes per message, as in etcd.

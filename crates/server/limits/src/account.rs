@@ -19,7 +19,7 @@ use crate::rule::{Limit, Rule, Subject};
 /// The burst size: a bucket holds this much time's worth of tokens.
 const BURST: Duration = Duration::from_secs(1);
 /// The longest time for which a single request can exhaust a bucket.
-const DEBT_MAX: Duration = Duration::from_secs(3600);
+const DEBT_MAX: Duration = Duration::from_hours(1);
 
 /// An amount of stored data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,6 @@
 //! any of them serves. A request to a port that is bound but not served would block until its
 //! timeout, so this module responds with 503 immediately until the transport takes over.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
@@ -67,7 +66,7 @@ async fn serve_one(stream: Socket, tls: Option<Arc<Acceptor>>, handler: Option<S
         async move {
             let served = OptionFuture::from(handled).await.flatten();
             let response = served.unwrap_or_else(starting);
-            Ok::<_, Infallible>(response.map(PeerBody::from))
+            Ok::<_, !>(response.map(PeerBody::from))
         }
     });
 

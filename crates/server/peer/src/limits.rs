@@ -61,11 +61,11 @@ pub const REJECTION_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Interval between probes of a peer. Shorter than the idle timeout of a connection.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 /// The round-trip time that a failed probe counts as. It exceeds every election timeout.
-pub const FAILED_PROBE: Duration = Duration::from_secs(3600);
+pub const FAILED_PROBE: Duration = Duration::from_hours(1);
 /// Timeout of a pipeline POST, from dialing to the response.
 pub const POST_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum time without upload progress while waiting for the peer to store a snapshot and respond.
-pub const SNAPSHOT_RESPONSE_DEADLINE: Duration = Duration::from_secs(300);
+pub const SNAPSHOT_RESPONSE_DEADLINE: Duration = Duration::from_mins(5);
 /// Timeout for receiving request headers, which also limits how long an idle connection stays open.
 pub const HEADER_DEADLINE: Duration = Duration::from_secs(30);
 

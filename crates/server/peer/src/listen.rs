@@ -3,7 +3,6 @@
 //! A connection is closed if it is idle or sends its request headers too slowly. A peer that stops
 //! reading a response hits the write timeout.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +97,7 @@ async fn serve_connection(socket: Socket, tls: Option<Arc<Acceptor>>, transport:
     let io = TokioIo::new(TimeoutIo::writes(io, limits::IO_DEADLINE));
     let service = service_fn(|request| {
         let transport = Arc::clone(&transport);
-        async move { Ok::<_, Infallible>(transport.handle(request, certificate).await) }
+        async move { Ok::<_, !>(transport.handle(request, certificate).await) }
     });
 
     // Ignore connection errors: the user of the connection, such as a stream, reports its own

@@ -1,7 +1,6 @@
 //! Body type and constructors of the peer port's HTTP responses.
 
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -30,12 +29,12 @@ impl<T: Into<Bytes>> From<T> for PeerBody {
 
 impl Body for PeerBody {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         match &mut *self {
             Self::Fixed(body) => Pin::new(body).poll_frame(context),
             Self::Stream(body) => Pin::new(body.as_mut()).poll_frame(context),

@@ -203,7 +203,7 @@ fn aborted_response_resets_its_stream() {
             let budget = Arc::clone(&serving);
             async move {
                 let permit = budget.acquire(BYTES).await.unwrap();
-                Ok::<_, std::convert::Infallible>(Response::new(paced(&budget, permit, BYTES)))
+                Ok::<_, !>(Response::new(paced(&budget, permit, BYTES)))
             }
         });
         let executor = hyper_util::rt::TokioExecutor::new();

@@ -201,6 +201,8 @@ fn scrub_log(fs: &dyn FileSystem, dir: &DataDir) -> Result<(), ScrubError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
     use prost::Message as _;
     use quoin_api::etcdserverpb::{InternalRaftRequest, PutRequest};
@@ -263,9 +265,9 @@ mod tests {
         };
         assert_eq!(scrub(&[1, 2]), Ok(7));
         let found = scrub(&[1, 2, 2]);
-        assert!(matches!(found, Err(ScrubError::CorruptStore(it)) if it.starts_with("/segment-2")));
+        assert_matches!(found, Err(ScrubError::CorruptStore(it)) if it.starts_with("/segment-2"));
         let endless: Vec<_> = (0..SCRUB_ATTEMPTS_MAX).collect();
-        assert!(matches!(scrub(&endless), Err(ScrubError::Incomplete(_))));
+        assert_matches!(scrub(&endless), Err(ScrubError::Incomplete(_)));
     }
 
     /// A scrub whose reads fail, for example with `EIO`, must not report that it found no
@@ -286,16 +288,16 @@ mod tests {
             assert_eq!(scrub_once(&fs, &dir, &CorruptionState::default()), Ok(0));
             fs.count_only(&[OpKind::Read]);
             fs.fail_after(0, Fault::Device);
-            assert!(matches!(
+            assert_matches!(
                 (scrub_once(&fs, &dir, &CorruptionState::default()), has_checkpoint),
                 (Err(ScrubError::CorruptStore(_)), true) | (Err(ScrubError::CorruptLog(_)), false)
-            ));
+            );
             if has_checkpoint {
                 fs.fail_after(0, Fault::NoSpace);
-                assert!(matches!(
+                assert_matches!(
                     scrub_once(&fs, &dir, &CorruptionState::default()),
                     Err(ScrubError::Incomplete(_))
-                ));
+                );
             }
         }
     }

@@ -23,11 +23,11 @@ use tokio::time::Instant;
 mod tests;
 
 /// The maximum interval between periodic compactions.
-const PERIODIC_MAX: Duration = Duration::from_secs(3600);
+const PERIODIC_MAX: Duration = Duration::from_hours(1);
 /// The number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
 /// The interval between checks in revision mode.
-const REVISION_INTERVAL: Duration = Duration::from_secs(300);
+const REVISION_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Proposes compactions according to `mode` whenever this member is the leader. Never returns.
 pub(crate) async fn run(member: Arc<NodeHandle>, mode: AutoCompaction) {

@@ -10,7 +10,7 @@ use crate::{LogRecord, LogValue};
 /// A condition that does not recur for this long is over.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// A condition that lasts is logged again after this time, so that a rotated log shows it.
-const REMINDER_PERIOD: Duration = Duration::from_secs(300);
+const REMINDER_PERIOD: Duration = Duration::from_mins(5);
 /// Further conditions are not filtered.
 const CONDITIONS_MAX: usize = 256;
 /// A longer record is not filtered. A peer can choose the values of some fields.

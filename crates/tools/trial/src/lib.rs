@@ -59,7 +59,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause before another snapshot grows from the first bound to the second, because each is a
 /// load on etcd.
 const SNAPSHOT_PAUSE_MIN: Duration = Duration::from_secs(1);
-const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_secs(60 * 60);
+const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_hours(1);
 /// The trial fails if it cannot load its first snapshot in this many attempts.
 const FIRST_SNAPSHOT_ATTEMPTS: usize = 3;
 

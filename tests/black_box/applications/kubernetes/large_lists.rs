@@ -16,7 +16,7 @@ use quoin_tests::{metrics, wait};
 /// Each has 256 KiB.
 const SECRETS: usize = 4096;
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
-const PATIENCE: Duration = Duration::from_secs(300);
+const PATIENCE: Duration = Duration::from_mins(5);
 
 #[test]
 fn api_server_starts_on_a_gibibyte_of_secrets() {

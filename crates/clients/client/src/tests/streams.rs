@@ -12,7 +12,6 @@ use prost::Message;
 use quoin_api::error::Error as EtcdError;
 use quoin_api::etcdserverpb::watch_request::RequestUnion;
 use quoin_api::{etcdserverpb as pb, mvccpb};
-use std::convert::Infallible;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -56,12 +55,12 @@ impl Server {
     }
 }
 
-type Body = http_body_util::combinators::BoxBody<Bytes, Infallible>;
+type Body = http_body_util::combinators::BoxBody<Bytes, !>;
 
 async fn open(
     request: Request<Incoming>,
     streams: mpsc::Sender<Stream>,
-) -> Result<Response<Body>, Infallible> {
+) -> Result<Response<Body>, !> {
     let (frames, mut played) = mpsc::channel::<Frame<Bytes>>(16);
     let needs_leader = request.headers().get("hasleader").cloned();
     let (body, read) = (request.into_body(), BytesMut::new());

@@ -1,5 +1,6 @@
 //! Tests recovery when files are deleted, rolled back or mixed with those of another history.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -169,7 +170,7 @@ fn log_of_another_history_is_rejected() {
     let (fs, copy) = with_older_copy();
     serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
     unpack(&copy, &fs, &dir().wal());
-    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. });
     assert!(newest_state(&shared(&fs), &dir()).is_err(), "export must reject the mixed files too");
 }
 
@@ -208,7 +209,7 @@ fn rollback_to_shorter_log_explains_how_to_use_etcd_data() {
         remove(&copy, &dir().wal(), "synced");
         unpack(&copy, &fs, &dir().wal());
         unpack(&copy, &fs, &dir().snap());
-        assert!(matches!(mismatch(&fs), MismatchError::RolledBack { .. }), "{discarded}");
+        assert_matches!(mismatch(&fs), MismatchError::RolledBack { .. }, "{discarded}");
         fs.rename(&dir().store(), Path::new("/d/old-store")).unwrap();
         remove(&fs, &dir().wal(), "synced");
         check_same(&start(&fs).unwrap().node.store().view(), &expected);
@@ -281,7 +282,7 @@ fn checkpoint_without_lineage_loads_and_gains_lineage() {
     check_same(&start(&fs).unwrap().node.store().view(), &expected);
     serve(&copy, "other", 3 * CHECKPOINT_ENTRIES);
     unpack(&copy, &fs, &dir().wal());
-    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. });
 }
 
 /// Recovery must not fall back to comparing index and term, which match in the other history too.
@@ -297,7 +298,7 @@ fn lost_lineage_does_not_admit_log_of_another_history() {
         if is_corrupt {
             fs.create(&file).unwrap();
         }
-        assert!(matches!(mismatch(&fs), MismatchError::NoLineage { .. }));
+        assert_matches!(mismatch(&fs), MismatchError::NoLineage { .. });
     }
 }
 
@@ -308,7 +309,7 @@ fn corrupt_lineage_is_rejected_until_removed() {
     let newest = Checkpoint::list(&fs, &dir().store()).unwrap().pop().unwrap();
     let file = lineage::path(&dir().store(), Index(newest.index));
     fs.open(&file, OpenMode::ReadWrite).unwrap().write_at(b"x", 0).unwrap();
-    assert!(matches!(mismatch(&fs), MismatchError::NoLineage { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::NoLineage { .. });
     fs.remove(&file).unwrap();
     check_same(&start(&fs).unwrap().node.store().view(), &expected);
 }
@@ -322,7 +323,7 @@ fn wal_segment_of_diverged_copy_is_rejected() {
     serve(&copy, "other", 2);
     remove(&copy, &dir().wal(), "synced");
     unpack(&copy, &fs, &dir().wal());
-    assert!(matches!(mismatch(&fs), MismatchError::ForeignTail { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::ForeignTail { .. });
     assert!(
         newest_state(&shared(&fs), &dir()).is_err(),
         "export must reject the foreign writes too"
@@ -337,7 +338,7 @@ fn restored_member_without_checkpoint_is_rejected() {
         let fs = restore(&["a", "b"]);
         assert_eq!(serve(&fs, "new", 1).keys(), 3);
         remove(&fs, &dir().store(), prefix);
-        assert!(matches!(mismatch(&fs), MismatchError::MissingCheckpoint { .. }));
+        assert_matches!(mismatch(&fs), MismatchError::MissingCheckpoint { .. });
         assert!(
             newest_state(&shared(&fs), &dir()).is_err(),
             "export must fail instead of being empty"
@@ -349,7 +350,7 @@ fn restored_member_without_checkpoint_is_rejected() {
 fn files_of_two_restores_cannot_be_mixed() {
     let (fs, other) = (restore(&["a"]), restore(&["b"]));
     unpack(&other, &fs, &dir().wal());
-    assert!(matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::ForeignCheckpoint { .. });
 }
 
 #[test]
@@ -361,7 +362,7 @@ fn log_of_another_member_is_rejected_without_rebuild() {
     drop(Wal::create(shared(&other), &dir().wal(), &metadata, &OPTIONS).unwrap());
     unpack(&other, &fs, &dir().wal());
     let error = mismatch(&fs);
-    assert!(matches!(error, MismatchError::ForeignLog { .. }));
+    assert_matches!(error, MismatchError::ForeignLog { .. });
     assert!(!RecoverError::from(error).is_corruption());
 }
 
@@ -376,10 +377,10 @@ fn database_copy_reveals_truncated_log() {
     file.write_at(&stamp.encode(), Stamp::OFFSET).unwrap();
     assert_eq!(start(&fs).unwrap().imported, None);
     unpack(&copy, &fs, &dir().wal());
-    assert!(matches!(mismatch(&fs), MismatchError::ShortLog { .. }));
+    assert_matches!(mismatch(&fs), MismatchError::ShortLog { .. });
     remove(&fs, &dir().wal(), "");
     remove(&fs, &dir().store(), "");
-    assert!(matches!(start(&fs), Err(RecoverError::NoLog { .. })));
+    assert_matches!(start(&fs), Err(RecoverError::NoLog { .. }));
 }
 
 #[test]

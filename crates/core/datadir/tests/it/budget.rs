@@ -1,5 +1,6 @@
 //! Tests the disk budget on a finite disk that a neighbor fills.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -117,8 +118,8 @@ fn log_that_has_used_its_reserve_continues_when_space_returns() {
     let mut wal = create_log(&budget);
     fill(&disk, "/neighbor");
     let error = (0..CAPACITY).find_map(|_| append(&mut wal).err());
-    assert!(matches!(error, Some(WalError::Full { .. })), "{error:?}");
-    assert!(matches!(wal.sync(), Err(WalError::Full { .. })));
+    assert_matches!(error, Some(WalError::Full { .. }));
+    assert_matches!(wal.sync(), Err(WalError::Full { .. }));
 
     disk.remove(Path::new("/neighbor")).unwrap();
     append(&mut wal).unwrap();

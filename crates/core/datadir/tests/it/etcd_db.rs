@@ -1,5 +1,6 @@
 //! Tests the lock on `member/snap/db`, its updates and the files next to it.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -107,7 +108,7 @@ fn canceled_refresh_keeps_old_database() {
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
     refresh(&mut db, 10).unwrap();
     let refused = db.update(&view_at(18), 2, &|| false);
-    assert!(matches!(refused, Err(EtcdDbError::Canceled)));
+    assert_matches!(refused, Err(EtcdDbError::Canceled));
     assert_eq!(checked_index(&db), Some(10));
 }
 
@@ -131,7 +132,7 @@ fn full_disk_gets_invalid_placeholder_file() {
     faulty.fail_after(0, Fault::NoSpace);
     let fs: Arc<dyn FileSystem> = Arc::new(faulty);
     let mut db = EtcdDb::lock(&fs, &dir()).unwrap();
-    assert!(matches!(db.recovered(), Err(EtcdDbError::NoSpace)));
+    assert_matches!(db.recovered(), Err(EtcdDbError::NoSpace));
     assert!(db.bytes() > 0);
     assert!(DbImport::read(fs.as_ref(), &db.path()).is_err());
 }

@@ -1,5 +1,6 @@
 //! Tests the export by reading the result back with the etcd import code.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -74,7 +75,7 @@ fn an_entry_that_quoin_cannot_apply_can_be_left_to_etcd() {
     entries[14].data = vec![0xff].into();
     write_log(&fs, &entries, 18);
     let failure = export_at(&fs, None).unwrap_err();
-    assert!(matches!(failure, ExportDirError::Entry(_)), "{failure}");
+    assert_matches!(failure, ExportDirError::Entry(_), "{failure}");
 
     let version = "3.5.0".parse().ok();
     let exported = export(&fs, &dir(), target(), version, Some(Index(15))).unwrap();
@@ -117,7 +118,7 @@ fn export_lowers_cluster_version_for_older_etcd() {
     entries.push(raised);
     write_log(&unsettled, &entries, 18);
     let refused = export_at(&unsettled, Some("3.4.0")).unwrap_err();
-    assert!(matches!(refused, ExportDirError::UnsupportedEntry { index: Index(24) }), "{refused}");
+    assert_matches!(refused, ExportDirError::UnsupportedEntry { index: Index(24) }, "{refused}");
     // The remaining uncommitted entries are puts, which every etcd version supports.
     entries.pop();
     let fs = fs();
@@ -134,14 +135,14 @@ fn export_lowers_cluster_version_for_older_etcd() {
 fn missing_or_locked_source_and_existing_target_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     let refused = export_at(&fs, None).unwrap_err();
-    assert!(matches!(refused, ExportDirError::NoLog { .. }), "{refused}");
+    assert_matches!(refused, ExportDirError::NoLog { .. }, "{refused}");
     write_log(&fs, &entries, 20);
     let lock = fs.lock(&dir().wal()).unwrap();
     let refused = export_at(&fs, None).unwrap_err();
-    assert!(matches!(refused, ExportDirError::InUse { .. }), "{refused}");
+    assert_matches!(refused, ExportDirError::InUse { .. }, "{refused}");
     drop(lock);
     export_at(&fs, None).unwrap();
     let refused = export_at(&fs, None).unwrap_err();
-    assert!(matches!(refused, ExportDirError::Exists { .. }), "{refused}");
+    assert_matches!(refused, ExportDirError::Exists { .. }, "{refused}");
     assert_eq!(Checkpoint::list(fs.as_ref(), &dir().store()).unwrap(), []);
 }

@@ -1,6 +1,7 @@
 //! Tests importing etcd data directories, which are built from a WAL and a store exported as a
 //! database.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -236,7 +237,7 @@ fn inconsistent_files_are_rejected() {
     let (fs, entries) = (fs(), entries(Some("3.7.0"), 20));
     write_database(fs.as_ref(), &database(), &store_at(&entries, 15));
     let refused = import(&fs, &dir()).unwrap_err();
-    assert!(matches!(refused, RecoverError::Takeover(TakeoverError::NoLog { .. })), "{refused}");
+    assert_matches!(refused, RecoverError::Takeover(TakeoverError::NoLog { .. }), "{refused}");
     write_log(&fs, &entries[..10], 10);
     let refused = import(&fs, &dir()).unwrap_err();
     assert!(

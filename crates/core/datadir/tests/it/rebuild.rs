@@ -1,5 +1,6 @@
 //! Tests rebuilding a corrupted member, including a crash at every disk operation.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -361,7 +362,7 @@ fn repeated_rebuilds_stop_with_half_of_the_disk_free_and_name_the_kept_files() {
         });
         planned.err()
     });
-    assert!(matches!(obstacle, Some(RebuildObstacle::KeptFiles { .. })), "{obstacle:?}");
+    assert_matches!(obstacle, Some(RebuildObstacle::KeptFiles { .. }));
     assert!(kept_directories(&fs, &dir()).len() > 3);
     assert!(budget.kept_bytes() <= fs.available_bytes(&dir().store()));
 
@@ -404,7 +405,7 @@ fn partial_files_of_a_rebuild_are_not_exported() {
     rebuild().start(&fs, &dir()).unwrap();
     refill(&fs, 3);
     let refused = quoin_datadir::newest_state(&(Arc::new(fs) as Arc<dyn FileSystem>), &dir());
-    assert!(matches!(refused, Err(RecoverError::RebuildInProgress { .. })));
+    assert_matches!(refused, Err(RecoverError::RebuildInProgress { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Corrupts or removes each kind of file, and compares the salvaged data with the original.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -320,7 +321,7 @@ fn database_ahead_of_log_is_used_with_keys_marked_uncertain() {
 fn operator_must_choose_between_etcd_history_and_checkpoint() {
     let member = rolled_back(8, 8);
     let refused = salvage(member.fs.as_ref(), &dir());
-    assert!(matches!(refused, Err(SalvageError::TwoHistories { .. })), "{refused:?}");
+    assert_matches!(refused, Err(SalvageError::TwoHistories { .. }));
     member.fs.rename(&dir().store(), Path::new("/old-store")).unwrap();
     assert_eq!(keys(&member.salvage().0), keys(&store_at(&member.entries, 8)));
 }

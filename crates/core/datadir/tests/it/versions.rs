@@ -1,5 +1,6 @@
 //! Tests the cluster version that a start finds in the files.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use quoin_datadir::{Bootstrap, Marker, Opened, OtherMembers, RecoverError};
@@ -61,7 +62,7 @@ fn newer_version_is_refused_whichever_file_has_it() {
         let fs = layout.write(&log_with(&["3.8.0"]));
         for others in [OtherMembers::Kept, OtherMembers::Removed, OtherMembers::MayBeAhead] {
             let refused = open(&fs, others).unwrap_err();
-            assert!(matches!(refused, RecoverError::NewerVersion { .. }), "{layout:?}: {refused}");
+            assert_matches!(refused, RecoverError::NewerVersion { .. }, "{layout:?}: {refused}");
             assert!(!refused.is_corruption());
         }
     }

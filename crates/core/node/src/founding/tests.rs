@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use super::PeerAnswer::{Blank, Founder, Unavailable};
 use super::*;
 use crate::startup::tests::survey;
@@ -107,5 +109,5 @@ fn emptied_member_votes_only_if_waiting_can_save_no_entry() {
 #[test]
 fn added_member_exits_once_the_cluster_has_removed_it() {
     let step = step(BlankRule::Existing, false, &[listing("1-f", 2, &[])]);
-    assert!(matches!(step, Some(StartStep::Refuse(_))), "{step:?}");
+    assert_matches!(step, Some(StartStep::Refuse(_)));
 }

@@ -272,7 +272,7 @@ fn member_that_differs_stays_withdrawn_while_its_peers_are_silent() {
     assert!(site.round().facts.has_diverged);
 
     site.nodes.clear();
-    site.now = Duration::from_secs(600);
+    site.now = Duration::from_mins(10);
     let verdict = site.round();
     assert_eq!((verdict.facts.has_diverged, verdict.action), (true, None));
 }

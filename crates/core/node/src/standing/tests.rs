@@ -109,7 +109,7 @@ fn sender_is_accepted_once_one_peer_lists_it() {
 #[test]
 fn concession_outlasts_silence_and_a_lost_quorum() {
     let mut site = outsider();
-    site.now = Duration::from_secs(3600);
+    site.now = Duration::from_hours(1);
 
     site.nodes.remove(&2);
     site.stopped.push(2);

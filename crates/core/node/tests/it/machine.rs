@@ -2,7 +2,6 @@
 //!
 //! Each test supplies an `Observer` to write checkpoints and inspect entries and results.
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -116,7 +115,7 @@ struct TestEnvironment<'a, O> {
 
 impl<O: Observer> Environment for TestEnvironment<'_, O> {
     type Clients = ();
-    type StopReason = Infallible;
+    type StopReason = !;
 
     fn node(&mut self) -> &mut Node<()> {
         &mut self.machine.node
@@ -130,7 +129,7 @@ impl<O: Observer> Environment for TestEnvironment<'_, O> {
         LeaderLink::Extended
     }
 
-    fn begin_turn(&mut self) -> Result<(), Infallible> {
+    fn begin_turn(&mut self) -> Result<(), !> {
         Ok(())
     }
 
@@ -138,11 +137,11 @@ impl<O: Observer> Environment for TestEnvironment<'_, O> {
 
     fn log_notices(&mut self, _: &[Notice]) {}
 
-    fn send(&mut self, _: Vec<Message>) -> Result<(), Infallible> {
+    fn send(&mut self, _: Vec<Message>) -> Result<(), !> {
         Ok(())
     }
 
-    fn write_log(&mut self, work: LogWork) -> Result<(), Infallible> {
+    fn write_log(&mut self, work: LogWork) -> Result<(), !> {
         let Machine { wal, syncs, durable, .. } = &mut *self.machine;
         self.observer.entries(&work.entries);
         work.append_to(wal).expect("the log can be written");
@@ -157,24 +156,24 @@ impl<O: Observer> Environment for TestEnvironment<'_, O> {
         Ok(())
     }
 
-    fn publish_v2(&mut self, _: V2Changes) -> Result<(), Infallible> {
+    fn publish_v2(&mut self, _: V2Changes) -> Result<(), !> {
         Ok(())
     }
 
-    fn publish(&mut self, _: PublishedView) -> Result<(), Infallible> {
+    fn publish(&mut self, _: PublishedView) -> Result<(), !> {
         Ok(())
     }
 
     fn publish_status(&mut self, _: NodeStatus) {}
 
-    fn handle(&mut self, event: NodeEvent) -> Result<(), Infallible> {
+    fn handle(&mut self, event: NodeEvent) -> Result<(), !> {
         if let NodeEvent::Checkpoint(meta, checkpoint) = event {
             self.observer.checkpoint(&mut self.machine.node, meta, checkpoint);
         }
         Ok(())
     }
 
-    fn complete(&mut self, answers: Vec<Completion<()>>) -> Result<(), Infallible> {
+    fn complete(&mut self, answers: Vec<Completion<()>>) -> Result<(), !> {
         answers
             .into_iter()
             .for_each(|complete| self.observer.complete(&self.machine.node, complete));

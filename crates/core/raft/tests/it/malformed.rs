@@ -1,6 +1,8 @@
 //! Feeds a node arbitrary and malformed messages, and checks that it never panics or breaks an
 //! invariant.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 use quoin_raft::{
@@ -259,7 +261,7 @@ fn forwarded_reads_and_proposals_are_dropped_without_a_leader() {
     let dropped = StepError::ProposalDropped(ProposalDropped::NoLeader);
     assert_eq!(member.raft.step(message(0, propose)), Err(dropped));
     let read = Body::ReadIndex { context: Bytes::new() };
-    assert!(matches!(member.raft.step(message(0, read)), Err(StepError::ReadDropped(_))));
+    assert_matches!(member.raft.step(message(0, read)), Err(StepError::ReadDropped(_)));
 }
 
 fn single(config: Config) -> Raft {

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -424,7 +425,7 @@ fn received_database_must_match_its_metadata() {
         AnnouncedSnapshot { term: term + 1, ..announced.clone() },
     ] {
         let Err(error) = receive(&bytes, &other) else { panic!("{other:?} was accepted") };
-        assert!(matches!(error, ReceiveError::MetadataMismatch { .. }), "{error}");
+        assert_matches!(error, ReceiveError::MetadataMismatch { .. }, "{error}");
     }
     let Err(error) = receive(&bytes[..bytes.len() - 1], &announced) else { panic!("was accepted") };
     assert!(error.to_string().contains("is truncated"), "{error}");
@@ -467,7 +468,7 @@ fn members_from_an_old_leader_come_from_the_message() {
     assert_eq!((members.voters, members.learners), (vec![0x6591_da63_e38e_4ef6], vec![10]));
     let corrupt = AnnouncedSnapshot { v2_store: Bytes::from_static(b"{"), ..announced };
     let Err(error) = receive(&bytes, &corrupt) else { panic!("was accepted") };
-    assert!(matches!(error, ReceiveError::Members(_)), "{error}");
+    assert_matches!(error, ReceiveError::Members(_), "{error}");
 }
 
 /// The leader's v2 store omits a member's name until that member publishes its attributes. A

@@ -7,6 +7,7 @@ pub(crate) mod logged;
 mod packed;
 mod segments;
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -447,7 +448,7 @@ fn swapped_blocks_are_detected() {
     first[block..].swap_with_slice(&mut rest[..block]);
     let fs = new_fs();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &bytes);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Corrupt { .. })));
+    assert_matches!(load_newest(&fs), Err(CheckpointError::Corrupt { .. }));
 }
 
 #[test]
@@ -458,7 +459,7 @@ fn newer_format_version_is_rejected() {
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&[0; 8]), &content);
     let block = [&[12, 0, 0, 0], &checksum.to_le_bytes()[..], &content].concat();
     replace(&fs, &CheckpointId { index: 1 }.path(Path::new(DIR)), &block);
-    assert!(matches!(load_newest(&fs), Err(CheckpointError::Version { version: 15, .. })));
+    assert_matches!(load_newest(&fs), Err(CheckpointError::Version { version: 15, .. }));
 }
 
 /// A snapshot from the leader can be written while a checkpoint job runs. Without the directory

@@ -19,7 +19,6 @@
 //! supersedes without re-encoding the others. For a deleted key, the create revision and version
 //! default to 0. Varints use the protobuf encoding.
 
-use std::convert::Infallible;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -569,7 +568,7 @@ impl StateDecoder<'_> {
     }
 
     fn varint(&mut self) -> u64 {
-        let Ok(number) = varint::read(|| Ok::<_, Infallible>(self.byte()));
+        let Ok(number) = varint::read(|| Ok::<_, !>(self.byte()));
         number.expect("a packed number fits in 64 bits")
     }
 

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use bytes::Bytes;
 use quoin_api::error::Error;
 use quoin_api::raftpb::{ConfChange, ConfChangeType};
@@ -203,7 +205,7 @@ fn deferred_learner_is_admitted_by_a_later_entry() {
 fn malformed_changes_are_fatal() {
     let mut membership = membership_after(&[add(&member(1, "http://a:1"))]);
     let mut apply = |change: ConfChange| apply(&mut membership, &change).unwrap_err();
-    assert!(matches!(apply(change(ADD, 2, "{".to_owned())), MalformedConfChange::Context(_)));
+    assert_matches!(apply(change(ADD, 2, "{".to_owned())), MalformedConfChange::Context(_));
     let other = MalformedConfChange::MemberIdMismatch { change: 2, described: 5 };
     assert_eq!(apply(change(ADD, 2, member(5, "http://b:1").to_json(None))), other);
     let kind = ConfChange { r#type: 9, ..remove(1) };

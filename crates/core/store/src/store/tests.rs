@@ -1,5 +1,7 @@
 //! Store tests that apply etcd-encoded entries, and a reference model for randomized testing.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -384,7 +386,7 @@ fn alarms_restrict_accepted_requests() {
     apply(&mut store, alarm_request(CLEAR, 8, AlarmType::Corrupt)).unwrap();
     apply(&mut store, alarm_request(CLEAR, 7, AlarmType::Nospace)).unwrap();
     let cleared = apply(&mut store, alarm_request(CLEAR, 7, AlarmType::Nospace)).unwrap();
-    assert!(matches!(cleared, EntryReply::Alarm(response) if response.alarms.is_empty()));
+    assert_matches!(cleared, EntryReply::Alarm(response) if response.alarms.is_empty());
     apply(&mut store, put_request(put("a", "1"))).unwrap();
 }
 
@@ -403,7 +405,7 @@ fn rejected_conf_change_has_node_id_zero() {
     let added = add_member(&mut store, 5, "http://a:1");
     assert_eq!(added.request_id, 77);
     assert_eq!(added.conf_change.as_ref().unwrap().node_id, 5);
-    assert!(matches!(added.reply(), Ok(EntryReply::Members(members)) if members.len() == 1));
+    assert_matches!(added.reply(), Ok(EntryReply::Members(members)) if members.len() == 1);
     let refused = add_member(&mut store, 6, "http://a:1");
     assert_eq!(refused.reply(), Err(Error::PeerUrlExists));
     assert_eq!(refused.conf_change.unwrap().node_id, 0);
@@ -468,7 +470,7 @@ fn transaction_is_applied_up_to_etcds_nesting_and_never_skipped() {
     let mut store = Store::new();
     assert_eq!(revision_of(apply(&mut store, nested(128))), 2);
     let fatal = apply_bytes(&mut store, &nested(129).encode_to_vec()).unwrap_err();
-    assert!(matches!(fatal, Fatal::Undecodable { index: 2, .. }), "{fatal}");
+    assert_matches!(fatal, Fatal::Undecodable { index: 2, .. }, "{fatal}");
 }
 
 #[test]

@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -187,7 +188,7 @@ fn state_with_another_hash_or_index_is_rejected() {
     let error = receive(&mut receiver(), &fs, &without_frame(&bytes, 2), &source).err().unwrap();
     assert!(error.to_string().contains("state hash differs"), "{error}");
     let error = receive(&mut receiver(), &fs, &bytes, &store_of(6)).err().unwrap();
-    assert!(matches!(error, ReceiveError::MetadataMismatch { .. }), "{error}");
+    assert_matches!(error, ReceiveError::MetadataMismatch { .. }, "{error}");
     assert_eq!(ReceivedId::list(&fs, dir()).unwrap(), []);
 }
 

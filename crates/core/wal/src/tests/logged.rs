@@ -1,5 +1,7 @@
 //! Tests that a long log is checked and read in bounded memory.
 
+use std::assert_matches;
+
 use quoin_vfs::OpenMode;
 
 use super::*;
@@ -81,6 +83,6 @@ fn change_after_the_scan_is_reported() {
     let path = segment::list(&fs, dir()).unwrap()[0].path(dir());
     fs.open(&path, OpenMode::ReadWrite).unwrap().write_at(&[0; 8], 512).unwrap();
     for logged in scans {
-        assert!(matches!(logged.load(&fs), Err(WalError::Corrupt { .. })));
+        assert_matches!(logged.load(&fs), Err(WalError::Corrupt { .. }));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of individual WAL scenarios.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use quoin_raft::Index;
@@ -18,11 +19,11 @@ fn new_log_is_empty_and_cannot_be_created_twice() {
     let fs = new_fs();
     assert!(!Wal::exists(&fs, dir()).unwrap());
     let missing = open(&fs, None).unwrap_err();
-    assert!(matches!(missing, WalError::NoSegment { .. }), "{missing}");
+    assert_matches!(missing, WalError::NoSegment { .. }, "{missing}");
     drop(create(&fs));
     assert!(Wal::exists(&fs, dir()).unwrap());
     let again = Wal::create(handle(&fs), dir(), &METADATA, &options()).unwrap_err();
-    assert!(matches!(again, WalError::Exists { .. }), "{again}");
+    assert_matches!(again, WalError::Exists { .. }, "{again}");
     let (_, replay) = open(&fs, None).unwrap();
     assert_eq!((replay.metadata, replay.entries.len(), replay.repaired), (METADATA, 0, None));
     assert_eq!(names(&fs), ["0000000000000000-0000000000000000.wal"]);
@@ -33,12 +34,12 @@ fn open_log_is_locked() {
     let fs = new_fs();
     let mut wal = create(&fs);
     let locked = open(&fs, None).unwrap_err();
-    assert!(matches!(locked, WalError::Locked { .. }), "{locked}");
+    assert_matches!(locked, WalError::Locked { .. }, "{locked}");
     // An unfinished job may still write to the directory.
     let job = wal.spare_job().unwrap();
     drop(wal);
     let locked = open(&fs, None).unwrap_err();
-    assert!(matches!(locked, WalError::Locked { .. }), "{locked}");
+    assert_matches!(locked, WalError::Locked { .. }, "{locked}");
     drop(job);
     open(&fs, None).unwrap();
 }
@@ -65,7 +66,7 @@ fn segments_rotate_when_full_and_can_be_released() {
     drop(wal);
 
     let gone = open(&fs, Some(&snapshot(8, 1))).unwrap_err();
-    assert!(matches!(gone, WalError::NoSegment { .. }), "{gone}");
+    assert_matches!(gone, WalError::NoSegment { .. }, "{gone}");
     let (wal, replay) = open(&fs, Some(&snapshot(29, 1))).unwrap();
     assert_eq!((replay.entries.len(), wal.last_index()), (1, Index(30)));
 }
@@ -225,7 +226,7 @@ fn failed_write_or_sync_poisons_the_log() {
         let big: Vec<_> = (2..=8).map(|index| entry(index, 1, 900)).collect();
         wal.append(None, &big).unwrap();
         let error = wal.sync().unwrap_err();
-        assert!(matches!(error, WalError::Io { .. }), "{kind:?}: {error}");
+        assert_matches!(error, WalError::Io { .. }, "{kind:?}: {error}");
         assert_eq!(faulty.failed(), 1);
         faulty.heal();
         let results = [
@@ -236,7 +237,7 @@ fn failed_write_or_sync_poisons_the_log() {
             wal.release_to(Index(1)).map(drop),
         ];
         for result in results {
-            assert!(matches!(result, Err(WalError::Failed)), "{kind:?}");
+            assert_matches!(result, Err(WalError::Failed), "{kind:?}");
         }
         assert!(wal.spare_job().is_none());
         drop(wal);
@@ -332,7 +333,7 @@ fn installed_snapshot_replaces_a_conflicting_log() {
     drop(wal);
     assert_eq!(crate::snapshots(&fs, dir()).unwrap().last(), Some(&snapshot(6, 4)));
     let stale = open(&fs, None).unwrap_err();
-    assert!(matches!(stale, WalError::StaleSnapshot { needed: Index(6), .. }), "{stale}");
+    assert_matches!(stale, WalError::StaleSnapshot { needed: Index(6), .. }, "{stale}");
     let (mut wal, replay) = open(&fs, Some(&snapshot(6, 4))).unwrap();
     assert_eq!((replay.entries, replay.hard_state), (vec![], state(7, 0, 6)));
     wal.append(None, &[entry(7, 7, 10)]).unwrap();
@@ -352,7 +353,7 @@ fn snapshot_unknown_to_the_log_is_rejected() {
     for foreign in [snapshot(50, 3), snapshot(50, 1), snapshot(4, 1)] {
         drop(wal);
         let error = open(&fs, Some(&foreign)).unwrap_err();
-        assert!(matches!(error, WalError::SnapshotMissing { .. }), "{error}");
+        assert_matches!(error, WalError::SnapshotMissing { .. }, "{error}");
         wal = open(&fs, None).unwrap().0;
     }
     // A snapshot record without a hard state that commits it is an incomplete install.
@@ -377,7 +378,7 @@ fn snapshot_needs_no_record_if_the_log_has_its_entry() {
     drop(wal);
     assert_eq!(open(&fs, Some(&snapshot(2, 1))).unwrap().1.entries, entries[2..]);
     let error = open(&fs, Some(&snapshot(2, 2))).unwrap_err();
-    assert!(matches!(error, WalError::SnapshotMismatch { .. }), "{error}");
+    assert_matches!(error, WalError::SnapshotMismatch { .. }, "{error}");
 }
 
 #[test]
@@ -425,7 +426,7 @@ fn large_entries_are_written_and_oversized_ones_rejected() {
     let mut huge = entry(2, 1, 0);
     huge.data = vec![0; 512 * 1024 * 1024].into();
     let error = wal.append(None, &[huge]).unwrap_err();
-    assert!(matches!(error, WalError::TooLarge { index: Index(2), .. }), "{error}");
+    assert_matches!(error, WalError::TooLarge { index: Index(2), .. }, "{error}");
     wal.append(None, &[entry(2, 1, 1)]).unwrap();
     wal.sync().unwrap();
     drop(wal);

@@ -25,7 +25,7 @@ use crate::workload::RequestMode;
 /// Timeout for a new cluster to serve its first linearizable read.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a restarted or replaced member, which may have to load many gigabytes.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(30);
 /// Timeout for a status request or a membership change, which may arrive under overload.
 const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for one attempt to transfer the leadership.

@@ -11,7 +11,7 @@ use crate::call::call_with;
 use crate::{Error, process};
 
 /// Timeout for an operation that may process many gigabytes.
-const TIMEOUT: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_mins(30);
 
 impl BenchCluster {
     /// Returns the current revision.

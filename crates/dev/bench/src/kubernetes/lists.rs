@@ -15,7 +15,7 @@ use crate::report::Latencies;
 use crate::workload::RequestMode;
 
 const PODS: &str = "/registry/pods/";
-const PAGE_TIMEOUT: Duration = Duration::from_secs(120);
+const PAGE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The schedule and size of the lists.
 #[derive(Clone, Copy, Debug)]

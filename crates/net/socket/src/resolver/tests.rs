@@ -127,7 +127,7 @@ async fn records_wait_for_no_silent_family() {
     conf.timeout = Duration::MAX;
 
     for host in ["m1.dc1.good.", "filtered.", "old."] {
-        let found = timeout(Duration::from_secs(120), dns::addresses(&conf, host)).await;
+        let found = timeout(Duration::from_mins(2), dns::addresses(&conf, host)).await;
         assert_eq!(found.unwrap(), Ok(vec![(ADDRESS, 0).into()]), "{host}");
     }
 }

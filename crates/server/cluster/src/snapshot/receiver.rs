@@ -30,7 +30,7 @@ use tokio::task::{AbortHandle, JoinError, spawn_blocking};
 const QUEUED_CHUNKS: usize = 16;
 /// How long the records of an interrupted transfer wait for another attempt. None comes if the
 /// member catches up from the log of a new leader.
-const RESUME_PERIOD: Duration = Duration::from_secs(600);
+const RESUME_PERIOD: Duration = Duration::from_mins(10);
 /// How long the member declines snapshots after one did not fit, unless more space becomes free.
 /// The leader's state may shrink, so it cannot decline for good.
 const FULL_PAUSE: Duration = Duration::from_secs(60);

@@ -2,7 +2,6 @@
 //!
 //! A dedicated thread keeps them responsive while the network threads are busy with clients.
 
-use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent requests on an HTTP/2 connection.
 const HTTP2_STREAMS_MAX: u32 = 4;
 /// The age at which an HTTP/2 connection is closed, so that an idle one frees its slot.
-const HTTP2_AGE_MAX: Duration = Duration::from_secs(300);
+const HTTP2_AGE_MAX: Duration = Duration::from_mins(5);
 /// The delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -124,7 +123,7 @@ async fn serve_connection(stream: MaybeTlsStream, exporter: Arc<Exporter>) {
     let stream = TokioIo::new(stream);
     let service = service_fn(|request| {
         let exporter = Arc::clone(&exporter);
-        async move { Ok::<_, Infallible>(handle_metrics(exporter, request).await) }
+        async move { Ok::<_, !>(handle_metrics(exporter, request).await) }
     });
 
     if is_http2 {

@@ -37,7 +37,7 @@ use crate::tls::ListenerTraffic;
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// The default minimum interval between client pings, as in grpc-go.
-const PING_TIME_MIN_DEFAULT: Duration = Duration::from_secs(5 * 60);
+const PING_TIME_MIN_DEFAULT: Duration = Duration::from_mins(5);
 
 /// The handlers, limits and settings used to serve a client connection.
 #[derive(Clone)]

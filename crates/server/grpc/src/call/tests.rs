@@ -10,8 +10,8 @@ fn timeout_header_is_digits_and_a_unit() {
         deadline(&headers)
     };
     assert_eq!(deadline(&HeaderMap::new()), Ok(None));
-    assert_eq!(check("99999999H"), Ok(Some(Duration::from_secs(99_999_999 * 3600))));
-    assert_eq!(check("2M"), Ok(Some(Duration::from_secs(120))));
+    assert_eq!(check("99999999H"), Ok(Some(Duration::from_hours(99999999))));
+    assert_eq!(check("2M"), Ok(Some(Duration::from_mins(2))));
     assert_eq!(check("3S"), Ok(Some(Duration::from_secs(3))));
     assert_eq!(check("5000m"), Ok(Some(Duration::from_secs(5))));
     assert_eq!(check("7u"), Ok(Some(Duration::from_micros(7))));

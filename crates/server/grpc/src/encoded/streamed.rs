@@ -25,7 +25,7 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The memory for the batch that is being read and the one that is queued.
 pub(crate) const WINDOW_BYTES: usize = 2 * BATCH_BYTES;
 /// How long a client may stop reading while records remain to be read.
-const UNREAD_MAX: Duration = Duration::from_secs(120);
+const UNREAD_MAX: Duration = Duration::from_mins(2);
 
 /// An encoded KV response, of which only the start may have been read.
 #[derive(Debug)]

@@ -35,7 +35,7 @@ mod client_streams;
 /// A response is fragmented if it exceeds the maximum request size by more than this, as in etcd.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
 /// The default interval between progress notifications.
-const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_secs(600);
+const PROGRESS_PERIOD_DEFAULT: Duration = Duration::from_mins(10);
 /// The minimum interval between progress notifications.
 pub const PROGRESS_PERIOD_MIN: Duration = Duration::from_millis(100);
 /// The slices of catch-up that run between two polls for I/O, which a request may wait for.

@@ -1,5 +1,7 @@
 //! Codec tests: exact wire bytes, round trips, and hostile input.
 
+use std::assert_matches;
+
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -153,8 +155,8 @@ fn declared_lengths_are_checked_and_not_allocated() {
         frame
     };
     let limit = limits::MESSAGE_BYTES;
-    assert!(matches!(check(StreamKind::Message, &announce(&[], limit)), Ok(None)));
-    assert!(matches!(check(StreamKind::Append, &announce(&[2], limit)), Ok(None)));
+    assert_matches!(check(StreamKind::Message, &announce(&[], limit)), Ok(None));
+    assert_matches!(check(StreamKind::Append, &announce(&[2], limit)), Ok(None));
     for length in [limit + 1, u64::MAX, u64::MAX - 7] {
         let too_long = |frame| matches!(frame, Err(FrameError::TooLong { .. }));
         assert!(too_long(check(StreamKind::Message, &announce(&[], length))));
@@ -162,10 +164,10 @@ fn declared_lengths_are_checked_and_not_allocated() {
         let one_entry = [announce(&[1], 1), length.to_be_bytes().to_vec()].concat();
         assert!(too_long(check(StreamKind::Append, &one_entry)));
         let entries = check(StreamKind::Append, &announce(&[1], length));
-        assert!(matches!(entries, Err(FrameError::TooManyEntries)));
+        assert_matches!(entries, Err(FrameError::TooManyEntries));
     }
     let unknown = check(StreamKind::Append, &[3]);
-    assert!(matches!(unknown, Err(FrameError::UnknownKind(3))));
+    assert_matches!(unknown, Err(FrameError::UnknownKind(3)));
 }
 
 /// Empty entries expand to about thirty times their wire size in memory.
@@ -175,10 +177,10 @@ fn large_message_is_scanned_before_decoding() {
     let count = usize::try_from(limits::MESSAGE_ENTRIES).expect("it fits") + 1;
     let kind = [1 << 3, 3];
     let body = [&kind[..], &empty_entry.repeat(count)].concat();
-    assert!(matches!(decode_body(&body), Err(FrameError::TooManyEntries)));
+    assert_matches!(decode_body(&body), Err(FrameError::TooManyEntries));
     let nested = [14 << 3 | 2, 0].repeat(limits::COUNTED_MESSAGE_BYTES);
     let nested = [&kind[..], &nested].concat();
-    assert!(matches!(decode_body(&nested), Err(FrameError::LocalField)));
+    assert_matches!(decode_body(&nested), Err(FrameError::LocalField));
     let large =
         append(1, 1, 1, vec![Entry { data: vec![7; 2 << 20].into(), ..entry(1, 2, "") }], 1);
     assert_eq!(decode_body(&large.encode_to_vec()).expect("a large entry is fine"), large);
@@ -191,7 +193,7 @@ fn index_overflow_is_rejected() {
     bytes.extend([1, 0, 0, 0, 0, 0, 0, 0, 2]);
     bytes.extend([0; 8 + 8 + 8]);
     let error = decode(StreamKind::Append, &bytes, 3).expect_err("index 2^64 does not exist");
-    assert!(matches!(error, FrameError::IndexOverflow));
+    assert_matches!(error, FrameError::IndexOverflow);
 }
 
 /// The buffer must shrink again after a large message.

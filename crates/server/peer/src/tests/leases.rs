@@ -1,5 +1,7 @@
 //! Lease forwarding, with raw requests as etcd sends them and between two transports.
 
+use std::assert_matches;
+
 use prost::Message as _;
 use quoin_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseTimeToLiveRequest};
 use quoin_api::leasepb::LeaseInternalRequest;
@@ -55,10 +57,10 @@ async fn lease_requests_are_forwarded_over_pooled_connections() {
         let unknown = two.transport.forward_lease_request(1, LeaseRequest::Renew(404)).await;
         assert_eq!(unknown.expect("the request succeeds"), None);
         let refused = two.transport.forward_lease_request(1, LeaseRequest::Renew(400)).await;
-        assert!(matches!(refused, Err(LeaseCallError::Failed(_))), "{refused:?}");
+        assert_matches!(refused, Err(LeaseCallError::Failed(_)));
     }
     let unknown = two.transport.forward_lease_request(9, LeaseRequest::Renew(1)).await;
-    assert!(matches!(unknown, Err(LeaseCallError::Unknown)), "{unknown:?}");
+    assert_matches!(unknown, Err(LeaseCallError::Unknown));
 }
 
 #[tokio::test]
@@ -67,6 +69,6 @@ async fn concurrent_lease_requests_all_succeed() {
     two.add_peer(&one);
     let requests = (0..300).map(|_| two.transport.forward_lease_request(1, LeaseRequest::Renew(1)));
     for response in futures_util::future::join_all(requests).await {
-        assert!(matches!(response, Ok(Some(_))), "{response:?}");
+        assert_matches!(response, Ok(Some(_)));
     }
 }

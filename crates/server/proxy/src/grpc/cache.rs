@@ -186,6 +186,8 @@ impl RangeCache {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn range(key: &'static str, end: &'static str) -> ProxyKeyRange {
@@ -246,7 +248,7 @@ mod tests {
     fn entries_expire_by_age_and_compaction() {
         let (mut cache, now) = filled(range("a", ""));
         let later = now + AGE_MAX + Duration::from_millis(1);
-        assert!(matches!(cache.find(&"r".into(), 0, later), CacheLookup::Miss(_)));
+        assert_matches!(cache.find(&"r".into(), 0, later), CacheLookup::Miss(_));
         cache.add("p".into(), "3".into(), None, 0, now);
         assert_eq!(cache.find(&"p".into(), 3, now), CacheLookup::Response("3".into()));
         cache.compact(4);
@@ -261,10 +263,10 @@ mod tests {
         for number in 0..ENTRIES_MAX {
             cache.add(request(number), Bytes::new(), None, 0, now);
         }
-        assert!(matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_)));
+        assert_matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_));
         cache.add(request(ENTRIES_MAX), Bytes::new(), None, 0, now);
         assert_eq!(cache.len(), ENTRIES_MAX);
-        assert!(matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_)));
-        assert!(matches!(cache.find(&request(1), 0, now), CacheLookup::Miss(_)));
+        assert_matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_));
+        assert_matches!(cache.find(&request(1), 0, now), CacheLookup::Miss(_));
     }
 }

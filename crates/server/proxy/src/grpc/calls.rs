@@ -227,7 +227,7 @@ mod tests {
             timeout(&headers)
         };
         assert_eq!(read("2S"), Some(Duration::from_secs(2)));
-        assert_eq!(read("99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
+        assert_eq!(read("99999999H"), Some(Duration::from_hours(99999999)));
         assert_eq!(read("15m"), Some(Duration::from_millis(15)));
         for text in ["", "S", "2", "2s", "-1S", "999999999S"] {
             assert_eq!(read(text), None, "{text:?}");

@@ -7,7 +7,6 @@
 //!
 //! The proxy uses `hyper`, because the server's own HTTP/2 driver is tied to a member.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,7 +140,7 @@ async fn serve(
     let service = service_fn(move |request: Request<Incoming>| {
         let pages = Arc::clone(&pages);
         async move {
-            Ok::<_, Infallible>(if serves_grpc && is_grpc(&request) {
+            Ok::<_, !>(if serves_grpc && is_grpc(&request) {
                 calls::handle_rpc(Arc::clone(&pages.proxy), request).await
             } else {
                 pages.handle(&request, is_secure).await.map(Body::new)

@@ -19,7 +19,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection waits for an inactive server. Its client may have another gateway to try.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The retry delay used when `--retry-delay` is zero, as in etcd.
-const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_RETRY_DELAY: Duration = Duration::from_mins(5);
 
 /// A server's address, with its SRV priority and weight.
 #[derive(Clone, Debug, PartialEq, Eq)]

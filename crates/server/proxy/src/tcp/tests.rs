@@ -12,7 +12,7 @@ use crate::tcp::forward::accept_all;
 use crate::tcp::servers::{BackendEndpoint, BackendPool};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-const LONG: Duration = Duration::from_secs(3600);
+const LONG: Duration = Duration::from_hours(1);
 
 async fn listener() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use quoin_api::etcdserverpb::{PutRequest, TxnRequest};
 
 use super::*;
@@ -166,7 +168,7 @@ fn small_writes_pass_delayed_writes_of_other_connections_only() {
     admission.set_delay(WriteDelay::Large);
     offer(&mut admission, 1, 1, BULK_BYTES_MIN);
     let demand = WriteDemand { flow: FlowId(1), operations: 1 };
-    assert!(matches!(admission.offer((1, 1), demand, 10), AdmissionDecision::Queued));
+    assert_matches!(admission.offer((1, 1), demand, 10), AdmissionDecision::Queued);
     offer(&mut admission, 2, 1, 1 << 20);
     offer(&mut admission, 3, 40, BULK_BYTES_MIN - 1);
     assert!(admit(&mut admission).into_iter().eq((0..40).map(|number| (3, number))));

@@ -1,6 +1,5 @@
 //! Accepts connections and bounds their number, buffers and idle time.
 
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -80,7 +79,7 @@ impl WitnessServer {
                 self.halted.notify_one();
             }
             completed.notify_one();
-            Ok::<_, Infallible>(response)
+            Ok::<_, !>(response)
         });
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER_BYTES_MAX);

@@ -4,6 +4,7 @@
 //! failed write adds one. A read must return one of them and then leaves only that one, so serving
 //! a write that is later lost is a violation too.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -73,7 +74,7 @@ fn directory_is_locked_and_bounded() {
         fs.create(&dir.join(format!("{number}.record"))).unwrap();
     }
     files.write("a", b"").unwrap();
-    assert!(matches!(files.write("b", b""), Err(RecordFilesError::Full)));
+    assert_matches!(files.write("b", b""), Err(RecordFilesError::Full));
     files.write("a", b"replacing needs no capacity").unwrap();
     files.delete("a").unwrap();
     files.write("b", b"").unwrap();

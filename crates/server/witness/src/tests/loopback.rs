@@ -1,5 +1,6 @@
 //! The client against the server, on loopback.
 
+use std::assert_matches;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -115,7 +116,7 @@ async fn read_error_is_not_missing_and_failed_directory_sync_stops_the_server() 
     fs.fail_nth(1, Fault::Device);
     store.write("a", "1".into(), None).await.unwrap_err();
     store.read("a").await.unwrap_err();
-    assert!(matches!(server.await.unwrap(), RecordFilesError::Halted(_)));
+    assert_matches!(server.await.unwrap(), RecordFilesError::Halted(_));
 }
 
 #[tokio::test]
@@ -146,6 +147,6 @@ async fn stalled_connection_is_closed() {
     let (mut stream, since) =
         (TcpStream::connect(address).await.unwrap(), tokio::time::Instant::now());
     stream.write_all(b"PUT /v1/records/a HTTP/1.1\r\ncontent-length: 9\r\n\r\n1").await.unwrap();
-    assert!(matches!(stream.read(&mut [0]).await, Ok(0) | Err(_)));
+    assert_matches!(stream.read(&mut [0]).await, Ok(0) | Err(_));
     assert!(since.elapsed() >= IDLE_TIMEOUT);
 }

@@ -1,7 +1,7 @@
 //! Both clients against a loopback mock that speaks enough of S3 and of the witness API, and that
 //! can misbehave.
 
-use std::convert::Infallible;
+use std::assert_matches;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -128,7 +128,7 @@ async fn start(flaw: MockFlaw) -> (Arc<Mutex<MockStore>>, [Store; 2]) {
 async fn handle(
     mock: Arc<Mutex<MockStore>>,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     Ok(mock.lock().respond(&head, body))
@@ -156,7 +156,7 @@ async fn verify_refuses_flawed_stores_and_cleans_up() {
         let (mock, stores) = start(flaw).await;
         for store in stores {
             let error = store.verify("scratch").await.unwrap_err();
-            assert!(matches!(error, Error::Unsuitable { .. }), "{error}");
+            assert_matches!(error, Error::Unsuitable { .. }, "{error}");
             assert!(error.to_string().contains(wanted), "{error}");
             assert_eq!(mock.lock().record, None);
         }

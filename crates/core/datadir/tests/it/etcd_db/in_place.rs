@@ -1,5 +1,6 @@
 //! Tests the updates that change the file in place.
 
+use std::assert_matches;
 use std::cell::Cell;
 
 use bytes::Bytes;
@@ -249,7 +250,7 @@ fn canceled_update_or_rewrite_is_repeated_in_place() {
         let writes = Cell::new(0);
         let proceed = || writes.replace(writes.get() + 1) < 2;
         let canceled = method(&mut db, &store.view(), 2, &proceed);
-        assert!(matches!(canceled, Err(EtcdDbError::Canceled)));
+        assert_matches!(canceled, Err(EtcdDbError::Canceled));
         check(&db, &[old]);
         assert_eq!(update(&mut db, &store), Updated::InPlace);
     }

@@ -1,5 +1,7 @@
 //! Tests the reuse of a file that was written before a start, or a snapshot from the leader.
 
+use std::assert_matches;
+
 use quoin_store::Store;
 use quoin_vfs::OpenMode;
 
@@ -59,7 +61,7 @@ fn file_that_is_ahead_of_the_state_keeps_its_writes() {
     let mut db = restart(&stopped_with(&later));
 
     let updated = db.update(&large_store().view(), 2, &|| true);
-    assert!(matches!(updated, Err(EtcdDbError::Canceled)), "{updated:?}");
+    assert_matches!(updated, Err(EtcdDbError::Canceled));
     check(&db, &[later.view()]);
 
     put(&mut later, 2, 5000);
@@ -88,7 +90,7 @@ fn reading_the_file_can_be_canceled() {
     put(&mut store, 1, 1);
 
     let updated = db.update(&store.view(), 1, &|| false);
-    assert!(matches!(updated, Err(EtcdDbError::Canceled)), "{updated:?}");
+    assert_matches!(updated, Err(EtcdDbError::Canceled));
     check(&db, &[old]);
     assert_eq!(update(&mut db, &store), Updated::InPlace);
 }

@@ -1,5 +1,7 @@
 //! Tests how the file shrinks, and what it does on a small disk.
 
+use std::assert_matches;
+
 use quoin_datadir::Budget;
 use quoin_datadir::budget::{Demand, Pressure};
 use quoin_store::Store;
@@ -59,7 +61,7 @@ impl Member {
         for now_ms in times_ms {
             self.pressure();
             let updated = update_at(&mut self.db, &self.store, now_ms);
-            assert!(matches!(updated, Updated::Nothing | Updated::InPlace), "{updated:?}");
+            assert_matches!(updated, Updated::Nothing | Updated::InPlace);
         }
     }
 }
@@ -111,7 +113,7 @@ fn file_that_does_not_fit_stays_whole_and_makes_the_disk_full() {
     member.leave_free(MB / 2);
 
     let updated = member.db.update(&member.store.view(), 2, &|| true);
-    assert!(matches!(updated, Err(EtcdDbError::NoSpace)), "{updated:?}");
+    assert_matches!(updated, Err(EtcdDbError::NoSpace));
     check(&member.db, &[old]);
     assert_eq!(member.pressure(), Pressure::Full);
 

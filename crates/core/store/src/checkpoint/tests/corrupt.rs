@@ -1,5 +1,7 @@
 //! Tests that a corrupt record affects only its own key.
 
+use std::assert_matches;
+
 use quoin_api::error::Error;
 use quoin_api::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quoin_api::etcdserverpb::request_op::Request as Operation;
@@ -93,7 +95,7 @@ fn compare_on_corrupt_value_applies_only_if_provable() {
     let flipped = [&[VALUE[0] ^ 1], &VALUE[1..]].concat();
     let keeps = vec![operation("key1", false), operation("victim", true)];
     for txn in [swap("victim", &flipped), TxnRequest { success: keeps, ..Default::default() }] {
-        assert!(matches!(apply_txn(&mut store, txn), Err(Fatal::Unreadable { .. })));
+        assert_matches!(apply_txn(&mut store, txn), Err(Fatal::Unreadable { .. }));
         assert_eq!(value(&store, "key1"), Ok(Some("v".into())), "no partial apply");
     }
     apply_txn(&mut store, swap("victim", VALUE)).unwrap();

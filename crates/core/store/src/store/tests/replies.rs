@@ -1,6 +1,8 @@
 //! Tests that responses are built only for waiting clients, and do not depend on when they are
 //! built.
 
+use std::assert_matches;
+
 use super::*;
 
 fn v2_request(method: &str, path: &str) -> V2Request {
@@ -48,7 +50,7 @@ fn no_response_is_built_without_a_waiting_client() {
     let mut store = Store::new();
     for (number, request) in requests().iter().enumerate() {
         let reply = apply_for(&mut store, request, false).reply();
-        assert!(matches!(reply, Ok(EntryReply::None)), "request {number} has a reply");
+        assert_matches!(reply, Ok(EntryReply::None), "request {number} has a reply");
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests which v2 watchers are notified of which events.
 
+use std::assert_matches;
+
 use super::{event_line, parse};
 use crate::v2::{V2Store, V2Watch, V2WatchHub, V2WatchOptions, V2WatcherId};
 
@@ -121,5 +123,5 @@ fn watch_from_a_past_index_uses_the_history() {
     assert_eq!(hub.try_watch("/1/x", "since=4").unwrap_err(), cleared);
     let store = V2Store::new();
     hub.hub.replace_history(&store);
-    assert!(matches!(hub.try_watch("/1/x", "since=4"), Ok(V2Watch::Waiting(_))));
+    assert_matches!(hub.try_watch("/1/x", "since=4"), Ok(V2Watch::Waiting(_)));
 }

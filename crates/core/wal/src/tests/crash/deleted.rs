@@ -1,5 +1,6 @@
 //! Another process deletes, moves or replaces the files of an open log.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 
 use quoin_vfs::{CrashMode, FileSystem, MemFs, OpenMode};
@@ -80,7 +81,7 @@ fn replaced_tail_fails_the_log_and_stays_untouched() {
     fs.remove(&path).unwrap();
     fs.create(&path).unwrap();
 
-    assert!(matches!(write(&mut wal, 1), Err(WalError::Displaced { .. })));
+    assert_matches!(write(&mut wal, 1), Err(WalError::Displaced { .. }));
     assert!(wal.has_failed());
     assert!(fs.open(&path, OpenMode::Read).unwrap().is_empty().unwrap());
 }
@@ -96,7 +97,7 @@ fn deleted_directory_fails_the_log_and_its_successor_stays_empty() {
             fs.create_dir_all(dir()).unwrap();
         }
 
-        assert!(matches!(write(&mut wal, 1), Err(WalError::Displaced { .. })));
+        assert_matches!(write(&mut wal, 1), Err(WalError::Displaced { .. }));
         assert_eq!(fs.list(dir()).ok(), is_recreated.then(Vec::new));
     }
 }

@@ -1,5 +1,6 @@
 //! A killed process leaves a prefix of its last write in the page cache.
 
+use std::assert_matches;
 use std::path::PathBuf;
 
 use quoin_raft::{Entry, EntryId, Index};
@@ -54,7 +55,7 @@ fn tail(fs: &MemFs) -> Box<dyn File> {
 #[track_caller]
 fn assert_corrupt_at(fs: &MemFs, expected: u64) {
     let error = read(fs, None).unwrap_err();
-    assert!(matches!(error, WalError::Corrupt { offset, .. } if offset == expected), "{error}");
+    assert_matches!(error, WalError::Corrupt { offset, .. } if offset == expected, "{error}");
     assert!(!error.is_shorter_than_mark(), "a member may start on a short log");
 }
 

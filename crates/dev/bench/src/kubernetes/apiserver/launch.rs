@@ -11,7 +11,7 @@ use crate::compare::{BenchCluster, ServerProcess, free_ports};
 use crate::rest::{self, RestClient};
 
 /// Timeout for readiness, which includes loading all pods into the watch cache.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_mins(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const FLAGS: [&str; 6] = [
     "--bind-address=127.0.0.1",

@@ -12,7 +12,6 @@
 
 mod partial_message;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self};
 use std::pin::Pin;
@@ -169,9 +168,8 @@ impl Http1Connection {
         &self,
         head: &RequestHead,
         chunks: mpsc::Receiver<ChargedChunk>,
-    ) -> Request<impl HttpBody<Data = Bytes, Error = Infallible> + Send + Sync + Unpin + use<>>
-    {
-        let frame = |(part, _): ChargedChunk| Ok::<_, Infallible>(Frame::data(part));
+    ) -> Request<impl HttpBody<Data = Bytes, Error = !> + Send + Sync + Unpin + use<>> {
+        let frame = |(part, _): ChargedChunk| Ok::<_, !>(Frame::data(part));
         let mut request = Request::new(StreamBody::new(ReceiverStream::new(chunks).map(frame)));
         *request.method_mut() = HttpMethod::POST;
         *request.uri_mut() = head.target.clone();

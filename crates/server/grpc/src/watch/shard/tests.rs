@@ -1,5 +1,6 @@
 //! Tests of the scheduling of catch-up, and of the recovery from a panic in the hub.
 
+use std::assert_matches;
 use std::task::Waker;
 
 use prost::Message as _;
@@ -78,7 +79,7 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
     let old: Vec<StreamId> =
         (0..3).map(|_| shard.open(false, false, None).expect("the member is running")).collect();
     shard.request(old[0], None, create());
-    assert!(matches!(poll(&shard, old[0]), Poll::Ready(Ok(_))));
+    assert_matches!(poll(&shard, old[0]), Poll::Ready(Ok(_)));
     for id in &old {
         assert!(poll(&shard, *id).is_pending());
     }
@@ -86,7 +87,7 @@ fn hub_panic_fails_its_streams_and_allows_new_ones() {
 
     let new = shard.open(false, false, None).expect("the hub was replaced");
     shard.request(new, None, create());
-    assert!(matches!(poll(&shard, new), Poll::Ready(Ok(_))));
+    assert_matches!(poll(&shard, new), Poll::Ready(Ok(_)));
     // Old streams must not affect the new hub, even if their IDs collide with new ones.
     shard.request(old[0], None, create());
     assert!(!shard.has_capacity(old[0]));

@@ -104,6 +104,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ChargedStream<S> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::time::Duration;
 
     use quoin_grpc::partial_requests::PartialRequestBudget;
@@ -152,7 +153,7 @@ mod tests {
         });
         let timed_out = loop {
             match next_message(&mut server).await {
-                Ok(message) => assert!(matches!(message, Some((Message::Ping(_), _)))),
+                Ok(message) => assert_matches!(message, Some((Message::Ping(_), _))),
                 Err(timed_out) => break timed_out,
             }
             assert_eq!(all.bytes(), unfinished.len());
@@ -171,7 +172,7 @@ mod tests {
         for _ in 0..100 {
             client.write_all(&frame(PING, b"alive")).await.expect("the pipe has capacity");
             let message = next_message(&mut server).await.expect("no error");
-            assert!(matches!(message, Some((Message::Ping(_), _))));
+            assert_matches!(message, Some((Message::Ping(_), _)));
             let silent = tokio::time::timeout(Duration::from_secs(60), next_message(&mut server));
             assert!(silent.await.is_err());
         }
