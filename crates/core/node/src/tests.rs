@@ -236,17 +236,18 @@ fn contradictory_membership_is_rejected() {
 
 /// Starts member 1 of a two-member cluster in `dir`.
 fn start(fs: &Arc<dyn FileSystem>, dir: &DataDir) -> Result<Recovered<()>, RecoverError> {
-    start_with(fs, dir)
+    start_with(fs, dir, 2)
 }
 
 /// Like [`start`], with the waiter types `C`.
 fn start_with<C: crate::ClientWaiters>(
     fs: &Arc<dyn FileSystem>,
     dir: &DataDir,
+    voters: u64,
 ) -> Result<Recovered<C>, RecoverError> {
     let member = |id| Member { id, peer_urls: vec![format!("http://m{id}")], ..Member::default() };
     let metadata = WalMetadata { node: NodeId(1), cluster: 9 };
-    let bootstrap = Bootstrap { metadata, members: vec![member(1), member(2)] };
+    let bootstrap = Bootstrap { metadata, members: (1..=voters).map(member).collect() };
     recover(fs, dir, &quoin_wal::WalOptions::default(), options(), &bootstrap)
 }
 

@@ -29,7 +29,7 @@ impl ClientWaiters for Clients {
     }
 }
 
-/// Member 1, which follows member 2.
+/// Member 1 of three, which follows member 2.
 struct Follower {
     node: Node<Clients>,
     /// The IDs of the writes that failed without effect.
@@ -43,12 +43,12 @@ impl Follower {
     fn start() -> Self {
         let fs: Arc<dyn FileSystem> = Arc::new(MemFs::new());
         let dir = DataDir::new(Path::new("/data"));
-        let node = start_with(&fs, &dir).expect("an empty directory can be bootstrapped").node;
+        let node = start_with(&fs, &dir, 3).expect("an empty directory can be bootstrapped").node;
         let mut follower = Self { node, dropped: Vec::new(), asked: None };
         follower.node.set_leader_link(LeaderLink::Extended);
-        follower.node.set_connected(&[NodeId(2), NodeId(3)]);
         follower.commit(2, Bytes::new());
         assert_eq!(follower.forwarded(), NONE);
+        follower.node.set_connected(&[NodeId(2), NodeId(3)]);
         follower
     }
 

@@ -593,7 +593,7 @@ fn flag_reference_matches_the_settings_table() {
         This page is generated from the settings table, like `etcd --help`. Each flag has an \
         environment variable: `ETCD_` and the\nflag's name in upper case, with underscores. In a \
         `--config-file`, the key is the flag's name unless the table lists another.\n\
-        [Settings](../reference/settings.md) explains the flags that have no effect.\n"
+        [Settings](settings.md) explains the flags that have no effect.\n"
         .to_owned();
     let cell = |text: &str| text.replace('|', "\\|").replace('\n', " ");
     let code =
