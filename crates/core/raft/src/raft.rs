@@ -437,7 +437,7 @@ impl Raft {
                 let remaining_ticks = self.config.election_ticks - self.ticks_since_leader();
                 self.notice_vote(poll, from, last, VoteDecision::InLease { remaining_ticks });
                 if poll == VoteKind::Pre && self.role.leadership().is_none() {
-                    self.reach.request_poll();
+                    self.reach.request_polls(&self.config);
                 }
                 return false;
             }

@@ -4,16 +4,17 @@ use crate::message::Body;
 use crate::raft::Raft;
 use crate::types::{Index, NodeId, Term};
 
-/// A response counts for this many election timeouts. A voter repeats its pre-vote sooner.
-const RESPONSE_TIMEOUTS: u32 = 2;
+const POLLS_PER_TIMEOUT: u32 = 3;
 
 impl Raft {
     /// Polls the other followers if that is due. Call this for a heartbeat: if the leader were
     /// down, the rejections could arrive during this node's own pre-vote.
     pub(crate) fn poll_if_due(&mut self) {
-        if !std::mem::take(&mut self.reach.is_poll_due) || !self.would_take_over() {
+        let is_due = self.reach.polling_ticks > 0 && self.reach.pause_ticks == 0;
+        if !is_due || !self.would_take_over() {
             return;
         }
+        self.reach.pause_ticks = self.poll_interval_ticks();
 
         let leader = self.leader();
         for to in self.other_voters().into_iter().filter(|voter| *voter != leader) {
@@ -25,7 +26,8 @@ impl Raft {
     /// Records that `from` has responded to a pre-vote request, if that was a poll.
     pub(crate) fn count_responder(&mut self, from: NodeId) {
         if !self.role.followed().is_none() {
-            let ticks = self.config.election_ticks.saturating_mul(RESPONSE_TIMEOUTS);
+            // One response may be lost.
+            let ticks = 2 * self.poll_interval_ticks() + 1;
             self.reach.responders.insert(from, ticks);
         }
     }
@@ -41,6 +43,10 @@ impl Raft {
         let is_reached =
             |voter: &&NodeId| ends.contains(voter) || self.reach.responders.contains_key(voter);
         self.conf().voters.iter().filter(is_reached).count() as u64
+    }
+
+    fn poll_interval_ticks(&self) -> u32 {
+        (self.config.election_ticks / POLLS_PER_TIMEOUT).max(1)
     }
 
     fn would_take_over(&self) -> bool {

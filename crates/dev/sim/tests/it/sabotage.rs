@@ -9,18 +9,19 @@ const SEEDS: u64 = 1000;
 /// The first seed that detects each hard-to-find bug, tried first to keep the test fast. Simulator
 /// changes can shift these seeds; `cargo xtask sim --planted 1000` prints the current ones.
 const FOUND_BY: &[(Sabotage, u64)] = &[
-    (Sabotage::ReceiptIsAck, 30),
-    (Sabotage::LogWrittenInPieces, 11),
-    (Sabotage::MinorityConfirmsRead, 191),
-    (Sabotage::StaysSoleMember, 401),
-    (Sabotage::StaleVoteCounted, 46),
-    (Sabotage::GhostTail, 85),
-    (Sabotage::ReadBeforeFirstCommit, 48),
-    (Sabotage::LogReleasedEarly, 3),
-    (Sabotage::ExLeaderRevokes, 81),
-    (Sabotage::ResumeAfterCompaction, 225),
-    (Sabotage::WitnessIgnoresSerial, 4),
-    (Sabotage::WitnessBlindWrite, 114),
+    (Sabotage::ReceiptIsAck, 23),
+    (Sabotage::LogWrittenInPieces, 3),
+    (Sabotage::MinorityConfirmsRead, 325),
+    (Sabotage::StaysSoleMember, 97),
+    (Sabotage::StaleVoteCounted, 272),
+    (Sabotage::GhostTail, 163),
+    (Sabotage::ReadBeforeFirstCommit, 56),
+    (Sabotage::LogReleasedEarly, 2),
+    (Sabotage::ExLeaderRevokes, 19),
+    (Sabotage::ResumeAfterCompaction, 28),
+    (Sabotage::VoterForgotten, 43),
+    (Sabotage::WitnessIgnoresSerial, 44),
+    (Sabotage::WitnessBlindWrite, 11),
 ];
 
 fn check(sabotage: Sabotage, only_consequences: bool) {
@@ -160,7 +161,7 @@ fn bugs_on_broken_links_are_found_by_their_symptoms() {
 
 #[test]
 fn write_that_ends_inside_a_sector_is_found_by_its_symptom() {
-    let bugs = [(Sabotage::LogWrittenInPieces, 11, "leaves a log that etcd rejects")];
+    let bugs = [(Sabotage::LogWrittenInPieces, 3, "leaves a log that etcd rejects")];
     check_symptoms(|it| it == Sabotage::LogWrittenInPieces, &bugs);
 }
 
@@ -195,7 +196,7 @@ fn durability_bugs_are_found_without_disk_checks() {
 fn bugs_of_members_ahead_of_their_logs_are_found_by_their_symptoms() {
     let bugs = [
         (Sabotage::CheckpointAheadOfLog, 0, "is ahead of the log"),
-        (Sabotage::ReceiptIsAck, 30, "lost"),
+        (Sabotage::ReceiptIsAck, 23, "lost"),
     ];
     check_symptoms(
         |it| matches!(it, Sabotage::CheckpointAheadOfLog | Sabotage::ReceiptIsAck),

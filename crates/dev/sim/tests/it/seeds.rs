@@ -10,7 +10,7 @@ use quoin_sim::suite::SuiteReport;
 
 /// For each kind of run, the number of seeds, and how many of them run twice to check determinism.
 const SAMPLE: &[(RunKind, u64, u64)] = &[
-    (RunKind::Faults, 460, 30),
+    (RunKind::Faults, 500, 30),
     (RunKind::Operator, 200, 30),
     (RunKind::Forks, 100, 6),
     (RunKind::Witness, 100, 30),
