@@ -1,7 +1,7 @@
 //! Fuzzes the decoding of untrusted values as Kubernetes objects.
 
-use quoin_yaml::YamlNode;
 use quoin_kubernetes::{DecodedValue, open, replace};
+use quoin_yaml::YamlNode;
 
 /// Decodes the input as a Kubernetes value. An unmodified object must re-encode to the same bytes.
 /// After a field is removed, encoding must either fail or produce a decodable value.

@@ -1,10 +1,10 @@
 //! Fuzzes the small text decoders: HTTP/1, YAML and JSON, Go syntax, and limit rules.
 
 use bytes::Bytes;
-use quoin_yaml::YamlNode;
 use quoin_gocompat::{Base, GoDuration, Url, parse_int, parse_size, quote, split_quoted};
 use quoin_http_codec::http1::{RequestHead, head_length};
 use quoin_limits::Rule;
+use quoin_yaml::YamlNode;
 
 /// Feeds the input to the text decoder selected by its first byte.
 pub fn text(data: &[u8]) {
@@ -46,10 +46,7 @@ fn document(bytes: &[u8]) {
     }
     if let Ok(text) = str::from_utf8(bytes) {
         let node = YamlNode::Map([("name".to_owned(), YamlNode::Text(text.to_owned()))].into());
-        assert_eq!(
-            quoin_yaml::read(node.to_yaml().as_bytes()).map(|file| file.root),
-            Ok(node)
-        );
+        assert_eq!(quoin_yaml::read(node.to_yaml().as_bytes()).map(|file| file.root), Ok(node));
     }
 }
 
