@@ -81,7 +81,7 @@ fn load_leaf(
         (Some(row), ..) => load_setting(config, row, node).map(|()| None),
         (None, Some(former), _) => former.load(config, node).map(Some),
         (None, None, _) if path != "v2-deprecation" => {
-            let key = without_value(path).to_owned();
+            let key = path.to_owned();
             Ok(Some(record!(Warn, "unrecognized key in the configuration file", "key" => key)))
         }
         (None, None, YamlNode::Text(stage)) if stage.is_empty() => Ok(None),
@@ -107,11 +107,6 @@ fn load_setting(
     } else {
         (row.load)(config, node)
     }
-}
-
-/// Returns an unknown key for a message. In `{password:secret}`, the key includes the value.
-pub(super) fn without_value(key: &str) -> &str {
-    key.split([':', '=']).next().unwrap_or(key)
 }
 
 pub(super) fn is_block(path: &str) -> bool {

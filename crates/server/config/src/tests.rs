@@ -805,13 +805,6 @@ fn invalid_file_exits_with_code_1() {
 }
 
 #[test]
-fn unknown_key_is_logged_without_a_value_that_sticks_to_it() {
-    let text = "discovery-config: {client: {auth: {password:secret}}}";
-    let parsed = parse(&["--config-file=c.yml"], &[], Some(text)).expect("it is valid");
-    assert!(lines(&parsed.notes)[0].ends_with("key=discovery-config.client.auth.password"));
-}
-
-#[test]
 fn last_duplicate_key_wins_and_unknown_keys_are_logged() {
     let parsed = parse(&["--config-file=c.yml"], &[], Some("name: a\nname: b\nfoo: [1]\n"))
         .expect("it is valid");

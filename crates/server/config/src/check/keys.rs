@@ -7,7 +7,7 @@ use super::outline::Outline;
 use super::problem::{ConfigProblem, Findings, Place};
 use super::spelling::closest_key;
 use super::values::FileEntry;
-use crate::file::{NOT_A_MAPPING, without_value};
+use crate::file::NOT_A_MAPPING;
 use crate::settings::{Config, row};
 use crate::{flags, legacy};
 
@@ -84,7 +84,8 @@ fn load_entry(config: &mut Config, entry: &FileEntry<'_>, place: Place, found: &
 }
 
 fn unknown_key(entry: &FileEntry<'_>, place: &Place) -> ConfigProblem {
-    let key = quote(without_value(&entry.written));
+    // In `{password:secret}`, the key includes the value.
+    let key = quote(entry.written.split([':', '=']).next().unwrap_or_default());
     let has_file_key = row(&entry.path).is_some_and(|row| !row.key.is_empty());
     let message = if flags::names().contains(entry.path.as_str()) && !has_file_key {
         format!("{key} exists only as a flag, and is ignored in a configuration file")

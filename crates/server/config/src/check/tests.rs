@@ -106,6 +106,12 @@ fn unreadable_yaml_is_reported_at_its_line() {
 }
 
 #[test]
+fn unknown_key_is_shown_without_a_value_that_sticks_to_it() {
+    let problems = check_file("discovery-config: {client: {auth: {password:secret}}}").concat();
+    assert!(problems.contains("auth.password\"") && !problems.contains("secret"), "{problems}");
+}
+
+#[test]
 fn invisible_causes_of_syntax_errors_are_named() {
     let spaced = check_file("name:\u{a0}a\ndata-dir: d\n").concat();
     assert!(spaced.ends_with("replace the no-break space on line 1 with a space"), "{spaced}");
