@@ -156,7 +156,7 @@ async function history({ page, find, see, click, audit, screenshot }) {
   await see("3 versions");
   await see("checkout:2.4.0", "del");
   const added = (await page.locator("ins").allInnerTexts()).map((line) => line.split(" ").at(-1));
-  assert.deepEqual(added, ["2.4.1", "shop/checkout:2.4.1", "Running"]);
+  assert.deepEqual(added, ['"2.4.1"', "shop/checkout:2.4.1", "Running"]);
   await audit();
   await screenshot("history", "dark");
   await find("combobox", "From").selectOption({ index: 2 });
