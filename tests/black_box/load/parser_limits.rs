@@ -38,7 +38,7 @@ fn nested(depth: usize) -> String {
 
 /// The limits that every reader of YAML has.
 const YAML: [Shape; 2] = [
-    (nested, 100, "too complex"),
+    (nested, 100, " limit"),
     (|bytes| format!("%TAG ! {}\n---\na: b\n", "b".repeat(bytes - 6)), 1024, "directive exceeds"),
 ];
 
