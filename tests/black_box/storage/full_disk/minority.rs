@@ -90,7 +90,8 @@ fn check_withdrawn(cluster: &Cluster) {
 
 #[test]
 fn full_leader_hands_over_and_sends_its_clients_away() {
-    let disk = SmallDisk::new(2 * DISK_BYTES);
+    // The data must fit into the WAL, the store and `member/snap/db`, next to the reserve.
+    let disk = SmallDisk::new(3 * DISK_BYTES);
     let mut cluster = start(&quoins(), &[&disk], 0);
     let url = cluster.members[0].client_url.clone();
     let writer = cluster.members[1].client();
