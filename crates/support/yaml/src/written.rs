@@ -69,7 +69,7 @@ pub fn documents(bytes: &[u8]) -> Vec<Result<WrittenNode, YamlError>> {
         }
     }
 
-    // The library ends a block scalar with a newline even if the file has none. etcd does not.
+    // The library adds a final newline to a block scalar if the file lacks one. etcd does not.
     let last_line =
         bytes.rsplit(|byte| *byte == b'\n').next().unwrap_or_default().trim_ascii_start();
     if let Some(Ok(document)) = documents.last_mut()

@@ -36,7 +36,7 @@ pub enum BootError {
     /// The user root cannot be added with the initial password.
     #[error(transparent)]
     InitialRoot(#[from] InitialRootError),
-    /// A directory cannot be created or written. The message ends like Go's `PathError`.
+    /// A directory cannot be created or written. The message includes Go's `PathError`.
     #[error(
         "cannot access {role} directory: {operation} {}: {}", .path.display(), system_error(.source)
     )]
@@ -108,7 +108,7 @@ pub enum SettingError {
     /// The audit log at this path cannot be opened.
     #[error("cannot open --audit-log {0}: {1}")]
     AuditLog(String, #[source] io::Error),
-    /// Autopilot is enabled, and the peer listener at this URL authenticates nobody.
+    /// Autopilot is enabled, and the peer listener at this URL does not authenticate peers.
     #[error(
         "autopilot would let any host that reaches {0} join and read all data; use https with \
          --peer-trusted-ca-file, or set --autopilot-insecure"
@@ -140,7 +140,7 @@ pub enum DiscoveryError {
     /// A registration is malformed.
     #[error("discovery: invalid peer URL")]
     InvalidUrl,
-    /// The watch ended before enough members had registered.
+    /// The watch closed before enough members had registered.
     #[error("the watch was closed")]
     WatchClosed,
 }

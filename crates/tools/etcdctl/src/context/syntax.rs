@@ -26,7 +26,7 @@ pub(super) struct MapEntry {
     pub(super) value: Located,
 }
 
-/// Decodes UTF-8. Every line of the result ends with `\n`, so that lines can be replaced.
+/// Decodes UTF-8. Every line of the result has a final `\n`, so that lines can be replaced.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, YamlError> {
     let text = str::from_utf8(bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
