@@ -160,12 +160,14 @@ impl Progress {
         self.lacks_space
     }
 
-    /// Records the follower's report. After the first report of a full disk, a follower whose
-    /// position is known still gets the entry after those that it has stored.
+    /// Records the follower's report. After the first report of a full disk, the follower still
+    /// gets one entry after those that were sent. It may have written them all before it noticed.
     pub(crate) fn set_lacks_space(&mut self, lacks_space: bool) {
         if lacks_space && !self.lacks_space {
-            let is_known = self.match_index > Index::ZERO;
-            self.offered = if is_known { self.match_index.next() } else { Index::ZERO };
+            self.offered = match self.flow {
+                Flow::Probe | Flow::Replicate { .. } => self.next_index,
+                Flow::Snapshot { .. } => Index::ZERO,
+            };
         }
         self.lacks_space = lacks_space;
     }
@@ -418,6 +420,10 @@ impl Progress {
             }
             Flow::Snapshot { .. } => return false,
         }
+
+        // The follower is further behind than the offer assumed, and the rest may not fit.
+        let is_known = self.match_index > Index::ZERO;
+        self.offered = self.offered.min(if is_known { self.next_index } else { Index::ZERO });
         true
     }
 }

@@ -6,7 +6,8 @@
 //! commit, and the leader's heartbeats tell all members to reject writes that add data.
 //!
 //! A follower that sits out still gets the few entries with which it can free space: the one after
-//! its report, which lets it release its last WAL segment, and those up to a nearby compaction.
+//! its report, which lets it release its last WAL segment, and those up to a nearby compaction. If
+//! the log has no such entry yet, the leader appends an empty one.
 //!
 //! Nothing of this is stored, and safety does not depend on it. A new leader learns it from the
 //! first responses. etcd ignores both fields: it counts as having space, and as the leader it sends

@@ -21,6 +21,9 @@ use super::{DISK_BYTES, VALUE_BYTES, fill_until_alarm, fill_until_withdrawn};
 
 /// More values than a member's reserve holds.
 const VALUES: usize = 60;
+/// A disk on which they fit into the WAL, the store and `member/snap/db`, next to the reserve. On a
+/// smaller one, a member that catches up withdraws again until a checkpoint releases the WAL.
+const ROOMY_BYTES: u64 = 3 * DISK_BYTES;
 /// The first bytes of a gRPC client.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
@@ -90,8 +93,7 @@ fn check_withdrawn(cluster: &Cluster) {
 
 #[test]
 fn full_leader_hands_over_and_sends_its_clients_away() {
-    // The data must fit into the WAL, the store and `member/snap/db`, next to the reserve.
-    let disk = SmallDisk::new(3 * DISK_BYTES);
+    let disk = SmallDisk::new(ROOMY_BYTES);
     let mut cluster = start(&quoins(), &[&disk], 0);
     let url = cluster.members[0].client_url.clone();
     let writer = cluster.members[1].client();
@@ -146,7 +148,7 @@ fn full_leader_hands_over_and_sends_its_clients_away() {
 
 #[test]
 fn member_that_starts_on_a_full_disk_says_so() {
-    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let disk = SmallDisk::new(ROOMY_BYTES);
     let mut cluster = start(&quoins(), &[&disk], 1);
     cluster.stop(0);
     let revision = write_much(&cluster.members[1].client());
@@ -213,7 +215,7 @@ fn full_member_is_needed_while_another_is_down() {
 /// etcd sends entries to a full follower, which uses up its reserve and then waits for space.
 #[test]
 fn full_member_of_a_mixed_cluster_stops_no_write() {
-    let disk = SmallDisk::new(2 * DISK_BYTES);
+    let disk = SmallDisk::new(ROOMY_BYTES);
     let mut cluster = start(&[subject_etcd(), reference_etcd(), reference_etcd()], &[&disk], 0);
     let writer = cluster.members[1].client();
 

@@ -19,11 +19,15 @@ impl Leader<'_> {
 
         if self.space.quorum_lacks_space() != lacked_space {
             self.broadcast_heartbeat();
-            if !lacked_space {
-                // A member can release its last WAL segment only after a later entry. This one is
-                // dropped during a transfer, after which the new leader appends one.
-                self.propose(vec![Proposal { kind: EntryKind::Normal, data: Bytes::new() }]).ok();
-            }
+        }
+
+        // A member can release its last WAL segment only after a later entry, and no client may
+        // write one. This one is dropped during a transfer, after which the new leader appends one.
+        let last_index = self.log.last_index();
+        let awaits_entry = |it: &Progress| it.lacks_space() && it.offered() > last_index;
+        let is_newly_full = self.space.quorum_lacks_space() && !lacked_space;
+        if is_newly_full || self.state.progress.values().any(awaits_entry) {
+            self.propose(vec![Proposal { kind: EntryKind::Normal, data: Bytes::new() }]).ok();
         }
 
         if self.space.is_sitting_out() {

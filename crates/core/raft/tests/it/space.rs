@@ -18,6 +18,30 @@ fn fill(group: &mut Group, at: usize) {
 }
 
 #[test]
+fn full_follower_of_an_idle_group_gets_one_entry() {
+    let mut group = Group::start(&conf(&[1, 2, 3], &[]), 0);
+    group.run(5);
+    let before = last_index(&group, 2);
+
+    group.members[2].raft.set_lacks_space(true);
+    group.run(50);
+    assert_eq!([0, 2].map(|at| last_index(&group, at)), [before + 1; 2]);
+    assert_eq!(group.members[2].raft.commit(), before + 1);
+}
+
+#[test]
+fn full_leader_of_an_idle_group_gets_one_entry_from_its_successor() {
+    let mut group = Group::start(&conf(&[1, 2, 3], &[]), 0);
+    group.run(5);
+    let before = last_index(&group, 0);
+
+    group.members[0].raft.set_lacks_space(true);
+    group.run(50);
+    assert_ne!(group.leader(), Some(0));
+    assert!(group.members[0].raft.commit() > before);
+}
+
+#[test]
 fn witness_stands_in_for_the_full_member_of_a_pair() {
     let mut group = Group::start(&conf(&[1, 2], &[]), 0);
     fill(&mut group, 1);
