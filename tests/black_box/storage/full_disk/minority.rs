@@ -159,6 +159,7 @@ fn member_that_starts_on_a_full_disk_says_so() {
     cluster.wait_log(0, "this member is short of disk space");
     wait::until("the member refuses clients", || cluster.members[0].refuses_connections());
     check_withdrawn(&cluster);
+    assert!(!cluster.log(0).contains("the log waits"), "the member takes no more than fits");
 
     check_catches_up(&mut cluster, &disk, revision);
 }

@@ -137,6 +137,8 @@ impl RunningMember {
             tick: config.heartbeat(),
             slow_apply: config.warning_apply_duration.std(),
         };
+        // The leader sends its whole backlog unless the first response reports a full disk.
+        budget.sample();
         let threads = quoin_runtime::start(node, wal, receiver, parts, &disk(config, &budget))?;
         dialer.history().set_isolated(has_moved(config, &member));
 
