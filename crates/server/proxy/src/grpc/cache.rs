@@ -9,7 +9,7 @@
 //!
 //! The cache does no authorization, so callers must use it only for requests without a token.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,10 +40,14 @@ impl ProxyKeyRange {
     }
 
     fn starts_before_end_of(&self, other: &Self) -> bool {
-        match &other.end[..] {
-            [] => self.key <= other.key,
+        other.ends_after(&self.key)
+    }
+
+    fn ends_after(&self, key: &[u8]) -> bool {
+        match &self.end[..] {
+            [] => *key <= *self.key,
             [0] => true,
-            end => self.key[..] < *end,
+            end => key < end,
         }
     }
 }
@@ -54,6 +58,10 @@ pub(crate) struct RangeCache {
     entries: HashMap<Bytes, CacheEntry>,
     /// The cached requests in LRU order, keyed by the `clock` value of their last use.
     by_use: BTreeMap<u64, Bytes>,
+    /// The key and the request of each entry that a write to only that key invalidates.
+    by_key: BTreeSet<(Bytes, Bytes)>,
+    /// The requests of the entries that depend on several keys. Each write checks them all.
+    wide: HashMap<Bytes, ProxyKeyRange>,
     bytes: usize,
     /// A logical clock that advances on every lookup, insert and write.
     clock: u64,
@@ -142,6 +150,13 @@ impl RangeCache {
         self.bytes += bytes;
         debug_assert!(self.bytes <= BYTES_MAX, "eviction makes room for the entry");
         self.by_use.insert(self.clock, request.clone());
+        match &range {
+            Some(range) if range.end.is_empty() => {
+                self.by_key.insert((range.key.clone(), request.clone()));
+            }
+            Some(range) => drop(self.wide.insert(request.clone(), range.clone())),
+            None => {}
+        }
         let entry = CacheEntry { response, range, created_at: now, used: self.clock };
         self.entries.insert(request, entry);
     }
@@ -155,13 +170,14 @@ impl RangeCache {
 
     /// Records a write to `range` and evicts the entries that overlap it.
     pub(crate) fn written(&mut self, range: ProxyKeyRange) {
-        let changed =
-            |entry: &CacheEntry| entry.range.as_ref().is_some_and(|of| of.overlaps(&range));
-        let stale = self.entries.iter().filter(|(_, entry)| changed(entry));
-        let stale: Vec<Bytes> = stale.map(|(request, _)| request.clone()).collect();
+        let from_start = self.by_key.range((range.key.clone(), Bytes::new())..);
+        let narrow = from_start.take_while(|(key, _)| range.ends_after(key)).map(|(_, it)| it);
+        let wide = self.wide.iter().filter(|(_, of)| of.overlaps(&range)).map(|(it, _)| it);
+        let stale: Vec<Bytes> = narrow.chain(wide).cloned().collect();
         for request in stale {
             self.remove(&request);
         }
+
         self.clock += 1;
         self.writes.push_back((self.clock, range));
         if self.writes.len() > WRITES_MAX
@@ -180,6 +196,10 @@ impl RangeCache {
         if let Some(entry) = self.entries.remove(request) {
             self.by_use.remove(&entry.used);
             self.bytes -= request.len() + entry.response.len();
+            self.wide.remove(request);
+            if let Some(range) = entry.range {
+                self.by_key.remove(&(range.key, request.clone()));
+            }
         }
     }
 }
@@ -268,5 +288,28 @@ mod tests {
         assert_eq!(cache.len(), ENTRIES_MAX);
         assert_matches!(cache.find(&request(0), 0, now), CacheLookup::Response(_));
         assert_matches!(cache.find(&request(1), 0, now), CacheLookup::Miss(_));
+    }
+
+    #[test]
+    fn write_evicts_exactly_the_entries_that_it_overlaps() {
+        let bounds = ["a", "b", "bb", "c"];
+        let ends = ["", "\0", "b", "c"];
+        let ranges: Vec<_> =
+            bounds.iter().flat_map(|key| ends.map(|end| range(key, end))).collect();
+        let request = |range: &ProxyKeyRange| Bytes::from(format!("{range:?}"));
+
+        for written in &ranges {
+            let (mut cache, now) = (RangeCache::default(), Instant::now());
+            for read in &ranges {
+                cache.add(request(read), "response".into(), Some(read.clone()), cache.now(), now);
+            }
+            cache.written(written.clone());
+
+            for read in &ranges {
+                let is_kept = cache.entries.contains_key(&request(read));
+                assert_eq!(is_kept, !read.overlaps(written), "{read:?} after {written:?}");
+            }
+            assert_eq!(cache.by_key.len() + cache.wide.len(), cache.len());
+        }
     }
 }
