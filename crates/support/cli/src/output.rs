@@ -14,6 +14,9 @@ use crate::progress;
 /// Moves the cursor to the top and erases the screen.
 const CLEAR: &[u8] = b"\x1b[H\x1b[2J";
 
+/// The capacity of a pipe on Linux.
+const BUFFER_BYTES: usize = 64 << 10;
+
 static ESCAPING_DISABLED: AtomicBool = AtomicBool::new(false);
 
 /// Disables escaping of control characters on stdout, for binary output formats.
@@ -24,7 +27,7 @@ pub fn disable_escaping() {
 /// Calls `write` with a buffered stdout. Partial output is flushed even if `write` fails.
 pub fn with(write: impl FnOnce(&mut dyn Write) -> Result<(), Exit>) -> Result<(), Exit> {
     progress::suspend(|| {
-        let mut output = BufWriter::new(std::io::stdout().lock());
+        let mut output = BufWriter::with_capacity(BUFFER_BYTES, std::io::stdout().lock());
         let written =
             if output.get_ref().is_terminal() && !ESCAPING_DISABLED.load(Ordering::Relaxed) {
                 // Escape the whole output at once, because a single write may split a UTF-8

@@ -10,14 +10,14 @@ pub use unquote::{Quoted, split_quoted, unquote};
 
 /// Quotes bytes like Go's `%q`, escaping unprintable characters and invalid UTF-8.
 pub fn quote(text: impl AsRef<[u8]>) -> String {
-    let mut quoted = String::from("\"");
-    for chunk in text.as_ref().utf8_chunks() {
+    let text = text.as_ref();
+    let mut quoted = String::with_capacity(text.len() + 2);
+    quoted.push('"');
+    for chunk in text.utf8_chunks() {
         for c in chunk.valid().chars() {
             quote_char(c, &mut quoted);
         }
-        for byte in chunk.invalid() {
-            quoted.push_str(&format!("\\x{byte:02x}"));
-        }
+        push_hex(chunk.invalid(), &mut quoted);
     }
     quoted.push('"');
     quoted
@@ -43,7 +43,7 @@ pub fn escape_controls(text: &[u8]) -> String {
                 escaped.push(c);
             }
         }
-        escaped.push_str(&hex_escape(chunk.invalid()));
+        push_hex(chunk.invalid(), &mut escaped);
     }
     escaped
 }
@@ -66,7 +66,7 @@ fn quote_char(c: char, text: &mut String) {
         '\t' => text.push_str("\\t"),
         '\u{b}' => text.push_str("\\v"),
         ' '..='~' => text.push(c),
-        '\0'..='\u{7f}' => text.push_str(&format!("\\x{:02x}", u32::from(c))),
+        '\0'..='\u{7f}' => push_hex(&[c as u8], text),
         _ if is_printable(c) => text.push(c),
         '\u{80}'..='\u{ffff}' => text.push_str(&format!("\\u{:04x}", u32::from(c))),
         _ => text.push_str(&format!("\\U{:08x}", u32::from(c))),
@@ -81,7 +81,18 @@ fn is_printable(c: char) -> bool {
 
 /// Formats every byte as `\x` and two hex digits.
 pub fn hex_escape(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+    let mut escaped = String::with_capacity(4 * bytes.len());
+    push_hex(bytes, &mut escaped);
+    escaped
+}
+
+fn push_hex(bytes: &[u8], text: &mut String) {
+    let digit = |value: u8| char::from(b"0123456789abcdef"[usize::from(value)]);
+    for byte in bytes {
+        text.push_str("\\x");
+        text.push(digit(byte >> 4));
+        text.push(digit(byte & 0xf));
+    }
 }
 
 #[cfg(test)]

@@ -9,7 +9,11 @@ use quoin_gocompat::{format_id, quote};
 
 use super::{CtlWriter, Style};
 
-pub(super) fn field(output: CtlWriter<'_>, name: &str, value: impl Display) -> Result<(), Exit> {
+pub(super) fn field(
+    output: CtlWriter<'_>,
+    name: impl Display,
+    value: impl Display,
+) -> Result<(), Exit> {
     Ok(writeln!(output, "\"{name}\" : {value}")?)
 }
 
@@ -45,10 +49,10 @@ pub(super) fn pair(
     prefix: &str,
     pair: &KeyValue,
 ) -> Result<(), Exit> {
-    field(output, &format!("{prefix}Key"), quote(&pair.key))?;
-    field(output, &format!("{prefix}CreateRevision"), pair.create_revision)?;
-    field(output, &format!("{prefix}ModRevision"), pair.mod_revision)?;
-    field(output, &format!("{prefix}Version"), pair.version)?;
-    field(output, &format!("{prefix}Value"), quote(&pair.value))?;
-    field(output, &format!("{prefix}Lease"), lease_id(style, pair.lease))
+    field(output, format_args!("{prefix}Key"), quote(&pair.key))?;
+    field(output, format_args!("{prefix}CreateRevision"), pair.create_revision)?;
+    field(output, format_args!("{prefix}ModRevision"), pair.mod_revision)?;
+    field(output, format_args!("{prefix}Version"), pair.version)?;
+    field(output, format_args!("{prefix}Value"), quote(&pair.value))?;
+    field(output, format_args!("{prefix}Lease"), lease_id(style, pair.lease))
 }

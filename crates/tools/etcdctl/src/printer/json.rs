@@ -3,6 +3,8 @@
 //! - Fields appear in struct order. Zero and empty fields are omitted.
 //! - Bytes are base64 strings. Integers are JSON numbers, however large.
 
+use std::fmt::Write as _;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quoin_api::etcdserverpb::ResponseHeader;
@@ -30,11 +32,17 @@ impl JsonObjectBuilder {
 
     /// Adds a field whose value is already encoded as JSON.
     pub(crate) fn with(mut self, name: &str, json: &str) -> Self {
-        if self.0.len() > 1 {
+        self.start_field(name).push_str(json);
+        self
+    }
+
+    /// Writes the name of a field, and returns the text to which its value must be added.
+    fn start_field(&mut self, name: &str) -> &mut String {
+        if !self.0.ends_with('{') {
             self.0.push(',');
         }
-        self.0.push_str(&format!("\"{name}\":{json}"));
-        self
+        self.0.extend(["\"", name, "\":"]);
+        &mut self.0
     }
 
     pub(crate) fn with_some(self, name: &str, json: Option<String>) -> Self {
@@ -49,9 +57,12 @@ impl JsonObjectBuilder {
         self.with_some("header", json)
     }
 
-    pub(crate) fn number(self, name: &str, number: impl Into<i128>) -> Self {
+    pub(crate) fn number(mut self, name: &str, number: impl Into<i128>) -> Self {
         let number: i128 = number.into();
-        self.with_some(name, (number != 0).then(|| number.to_string()))
+        if number != 0 {
+            write!(self.start_field(name), "{number}").expect("a string grows as needed");
+        }
+        self
     }
 
     pub(crate) fn bool(self, name: &str, value: bool) -> Self {
@@ -62,8 +73,36 @@ impl JsonObjectBuilder {
         self.with_some(name, (!text.is_empty()).then(|| json_string(text.as_bytes())))
     }
 
-    pub(crate) fn bytes(self, name: &str, bytes: &[u8]) -> Self {
-        self.with_some(name, (!bytes.is_empty()).then(|| base64(bytes)))
+    pub(crate) fn bytes(mut self, name: &str, bytes: &[u8]) -> Self {
+        if !bytes.is_empty() {
+            let json = self.start_field(name);
+            json.push('"');
+            STANDARD.encode_string(bytes, json);
+            json.push('"');
+        }
+        self
+    }
+
+    /// Adds a list of key-value pairs. It can be very long, so each is written in place.
+    pub(super) fn pairs(mut self, name: &str, pairs: &[KeyValue]) -> Self {
+        let Some((first, rest)) = pairs.split_first() else { return self };
+        self.start_field(name).push_str("[{");
+        self = self.pair_fields(first);
+        for pair in rest {
+            self.0.push_str("},{");
+            self = self.pair_fields(pair);
+        }
+        self.0.push_str("}]");
+        self
+    }
+
+    fn pair_fields(self, pair: &KeyValue) -> Self {
+        self.bytes("key", &pair.key)
+            .number("create_revision", pair.create_revision)
+            .number("mod_revision", pair.mod_revision)
+            .number("version", pair.version)
+            .bytes("value", &pair.value)
+            .number("lease", pair.lease)
     }
 
     pub(crate) fn list(self, name: &str, items: Vec<String>) -> Self {
@@ -94,16 +133,5 @@ pub(super) fn array_or_null(items: Vec<String>) -> String {
 }
 
 pub(crate) fn pair(pair: &KeyValue) -> String {
-    JsonObjectBuilder::new()
-        .bytes("key", &pair.key)
-        .number("create_revision", pair.create_revision)
-        .number("mod_revision", pair.mod_revision)
-        .number("version", pair.version)
-        .bytes("value", &pair.value)
-        .number("lease", pair.lease)
-        .end()
-}
-
-pub(super) fn pairs(pairs: &[KeyValue]) -> Vec<String> {
-    pairs.iter().map(pair).collect()
+    JsonObjectBuilder::new().pair_fields(pair).end()
 }

@@ -27,7 +27,7 @@ impl Print for pb::RangeResponse {
     fn json(&self, _: Style) -> String {
         JsonObjectBuilder::new()
             .header(self.header.as_ref())
-            .list("kvs", json::pairs(&self.kvs))
+            .pairs("kvs", &self.kvs)
             .bool("more", self.more)
             .number("count", self.count)
             .end()
@@ -85,7 +85,7 @@ impl Print for pb::DeleteRangeResponse {
         JsonObjectBuilder::new()
             .header(self.header.as_ref())
             .number("deleted", self.deleted)
-            .list("prev_kvs", json::pairs(&self.prev_kvs))
+            .pairs("prev_kvs", &self.prev_kvs)
             .end()
     }
 

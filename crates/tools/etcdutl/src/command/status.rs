@@ -2,7 +2,7 @@
 //!
 //! The command reads every page and row, so a file that passes can be restored.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -70,7 +70,7 @@ fn status(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFileStatus, String
 struct StatusAccumulator {
     hash: u32,
     revision: i64,
-    keys: BTreeSet<Bytes>,
+    keys: HashSet<Bytes>,
     version: String,
 }
 
