@@ -56,9 +56,9 @@ pub fn documents(bytes: &[u8]) -> Vec<Result<WrittenNode, YamlError>> {
 
     // After a byte order mark, the library replaces malformed characters instead of failing.
     let is_utf8 = str::from_utf8(bytes).is_ok();
-    let check = |document: WrittenNode| match document.line_of_replacement().filter(|_| !is_utf8) {
-        Some(line) => Err(YamlError::new(line, NOT_TEXT)),
-        None => Ok(document),
+    let check = |document: WrittenNode| {
+        let line = if is_utf8 { None } else { document.line_of_replacement() };
+        line.map_or(Ok(document), |line| Err(YamlError::new(line, NOT_TEXT)))
     };
 
     let mut documents = Vec::new();
