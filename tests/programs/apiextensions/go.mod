@@ -2,7 +2,7 @@
 // hashes. The versions match tests/programs/controller-runtime, so that both share Go's build cache.
 module quoin/tests/programs/apiextensions
 
-go 1.26.0
+go 1.27
 
 require k8s.io/apiextensions-apiserver v0.37.2
 

@@ -2,7 +2,7 @@
 // The versions match tests/programs/apiextensions, so that both share Go's build cache.
 module quoin/tests/programs/controller-runtime
 
-go 1.26.0
+go 1.27
 
 require sigs.k8s.io/controller-runtime v0.25.3
 

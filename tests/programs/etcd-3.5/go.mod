@@ -1,7 +1,7 @@
 // Pins etcd 3.5, which the tests migrate from and return to; go.sum has the hashes.
 module quoin/tests/programs/etcd-3.5
 
-go 1.26.0
+go 1.27
 
 tool go.etcd.io/etcd/server/v3
 

@@ -1,7 +1,7 @@
 // Pins the upstream etcd programs that the black-box tests compare with; go.sum has the hashes.
 module quoin/tests/programs/etcd-3.7
 
-go 1.26.0
+go 1.27
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

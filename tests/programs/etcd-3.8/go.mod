@@ -2,7 +2,7 @@
 // Its server requires a beta of 3.7 for `api`, `client` and `pkg`, so raise those along with it.
 module quoin/tests/programs/etcd-3.8
 
-go 1.26.0
+go 1.27
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3
