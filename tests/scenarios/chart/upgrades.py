@@ -8,7 +8,7 @@ from pathlib import Path
 from control_plane import APPS, CHART, CHECKOUT, CORE, ControlPlane, Object, run, wait
 from nodes import CONTROLLERS, add_volumes, pods_of
 
-RELEASED_COMMIT = "674a663"
+RELEASED_COMMIT = "50ddd513"
 VALUES: Object = {"replicaCount": 2, "witness": {"deploy": True}, "readReplicas": {"count": 1}}
 UPGRADE = ["upgrade", "quoin", CHART, "--reuse-values"]
 INVALID_DURING_GROWTH = [
@@ -41,7 +41,7 @@ def check_released_chart(plane: ControlPlane) -> None:
     def secrets() -> list[Object]:
         return [plane.get(f"{CORE}/secrets/quoin-{name}")["data"] for name in ["auth", "peer-tls"]]
 
-    plane.helm("install", "quoin", released_chart(plane.directory), values=VALUES)
+    plane.helm("install", "quoin", released_chart(plane.directory), "--no-hooks", values=VALUES)
     old_pods, old_secrets = uids(plane), secrets()
     for pod in old_pods:
         make_ready(plane, pod)
@@ -115,21 +115,6 @@ def check_growth(plane: ControlPlane) -> None:
     assert uids(plane) == before
 
 
-def check_growth_of_released_chart(plane: ControlPlane) -> None:
-    """The released chart does not record `persistence`, so only the claims show the class."""
-    plane.helm("install", "old", released_chart(plane.directory), values={"replicaCount": 1})
-    [pod] = pods_of(plane, "old", 1)
-    make_ready(plane, pod)
-    claim = f"{CORE}/persistentvolumeclaims/data-{pod}"
-    wait("a bound claim", lambda: plane.get(claim)["status"]["phase"] == "Bound")
-
-    upgrade = ["upgrade", "old", CHART, "--reuse-values", "--set=persistence.size=9Gi"]
-    plane.follow_advice(plane.helm_rejects("cannot raise", *upgrade, values={}))
-    plane.helm_rejects("storageClass cannot change", *upgrade,
-                       values={"persistence": {"storageClass": "other"}})
-    plane.helm(*upgrade)
-
-
 def check_corrected_storage_class(plane: ControlPlane) -> None:
     install = ["install", "retry", CHART, "--no-hooks"]
     plane.helm(*install, values={"persistence": {"storageClass": "typo"}})
@@ -152,11 +137,11 @@ def check_mistyped_secret(plane: ControlPlane) -> None:
 
 
 def check_released_chart_without_quorum(plane: ControlPlane) -> None:
-    """The released chart has no record of the founding, but running members prove it."""
+    """No hook has recorded the founding, but running members prove it."""
     def pod_uids() -> list[str]:
         return [pod["metadata"]["uid"] for _, pod in sorted(pods_of(plane, "outage", 3).items())]
 
-    plane.helm("install", "outage", released_chart(plane.directory), values={})
+    plane.helm("install", "outage", released_chart(plane.directory), "--no-hooks", values={})
     container = {"name": "etcd", "started": True, "ready": False}
     for pod in pods_of(plane, "outage", 3):
         status = {"phase": "Running", "containerStatuses": [container]}
@@ -198,12 +183,11 @@ def check_reinstall_with_fewer_pods(plane: ControlPlane) -> None:
 def main(directory: Path) -> None:
     with contextlib.ExitStack() as stack:
         plane = ControlPlane(directory, stack)
-        add_volumes(plane, 5)
+        add_volumes(plane, 4)
         plane.start_controllers(CONTROLLERS)
         check_released_chart(plane)
         check_min_ready_seconds(plane)
         check_growth(plane)
-        check_growth_of_released_chart(plane)
         check_corrected_storage_class(plane)
         check_mistyped_secret(plane)
         check_released_chart_without_quorum(plane)

@@ -69,8 +69,6 @@ spec of the smallest claim that has a pod, as JSON. Takes a list of the root con
 {{- $recorded := dig "data" "persistence" "" $previous -}}
 {{- if and $smallest $recorded -}}
   {{- $_ := set $smallest "storageClassName" (fromJson $recorded).storageClass -}}
-{{- else if not $root.Values.persistence.storageClass -}}
-  {{- $_ := unset $smallest "storageClassName" -}}
 {{- end -}}
 {{- toJson $smallest -}}
 {{- end -}}
