@@ -26,7 +26,8 @@ use crate::threads::ThreadSnapshot;
 use crate::workload::{KEY_PREFIX, KeySequence, RequestMode};
 use crate::{Error, process, watch};
 
-pub(crate) use cluster::{BenchCluster, BenchDir, LARGE_QUOTA, ServerProcess, free_ports};
+pub(crate) use cluster::{BenchCluster, BenchDir, LARGE_QUOTA, ServerProcess};
+pub(crate) use cluster::{free_ports, run_until_success};
 pub(crate) use table::median;
 pub use table::{ComparisonTable, Concurrency, RunSample, WorkloadCase};
 

@@ -22,7 +22,11 @@ pub(crate) struct MemorySampler {
 }
 
 impl MemorySampler {
-    pub(crate) fn start(mut pids: Vec<u32>) -> Self {
+    pub(crate) fn start(pids: Vec<u32>) -> Self {
+        Self::start_every(pids, SAMPLE_INTERVAL)
+    }
+
+    pub(crate) fn start_every(mut pids: Vec<u32>, interval: Duration) -> Self {
         let (sender, receiver) = mpsc::sync_channel(1);
         let peak_bytes = Arc::new(AtomicU64::new(0));
         let peak = Arc::clone(&peak_bytes);
@@ -31,7 +35,7 @@ impl MemorySampler {
                 // A process that was killed on purpose has no statistics.
                 let sizes = pids.iter().filter_map(|pid| process::anonymous_bytes(*pid).ok());
                 peak.fetch_max(sizes.max().unwrap_or(0), Ordering::Relaxed);
-                match receiver.recv_timeout(SAMPLE_INTERVAL) {
+                match receiver.recv_timeout(interval) {
                     Ok(next) => pids = next,
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,

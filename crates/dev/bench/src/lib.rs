@@ -21,7 +21,7 @@
 //! - [`idle`]: the cost of members with little or no load.
 //! - [`maintenance`]: compactions, snapshot saves and lists on a large store.
 //! - [`slow_disk`]: the latency at each member while one member's disk is slow.
-//! - [`gateway`]: the cost of requests through the JSON gateway.
+//! - [`suite`]: every feature through each interface, next to etcd.
 //! - [`kubernetes::apiserver`]: the store under a real API server.
 //! - [`kubernetes::soak`]: resource leaks in a long run.
 
@@ -35,7 +35,6 @@ mod connection;
 pub mod expire;
 pub mod figures;
 mod footprint;
-pub mod gateway;
 pub mod http1;
 pub mod http2;
 pub mod idle;
@@ -48,6 +47,7 @@ pub mod replicas;
 pub mod report;
 mod rest;
 pub mod slow_disk;
+pub mod suite;
 mod threads;
 pub mod v2_wait;
 pub mod watch;

@@ -49,7 +49,7 @@ fn main() -> ExitCode {
         Some(("idle", arguments)) => scenarios::idle::run(arguments),
         Some(("maintenance", arguments)) => scenarios::maintenance::run(arguments),
         Some(("slow-disk", arguments)) => scenarios::slow_disk::run(arguments),
-        Some(("gateway", arguments)) => scenarios::gateway::run(arguments),
+        Some(("suite", arguments)) => scenarios::suite::run(arguments),
         Some(("apiserver", arguments)) => scenarios::apiserver::run(arguments),
         Some(("soak", arguments)) => scenarios::soak::run(arguments),
         Some(("expire", arguments)) => run_expiry(arguments),
@@ -98,7 +98,7 @@ fn command() -> Command {
         .subcommand(scenarios::idle::command())
         .subcommand(scenarios::maintenance::command())
         .subcommand(scenarios::slow_disk::command())
-        .subcommand(scenarios::gateway::command())
+        .subcommand(scenarios::suite::command())
         .subcommand(scenarios::apiserver::command())
         .subcommand(scenarios::soak::command())
 }

@@ -3,11 +3,11 @@
 
 pub(crate) mod apiserver;
 pub(crate) mod fill;
-pub(crate) mod gateway;
 pub(crate) mod idle;
 pub(crate) mod maintenance;
 pub(crate) mod slow_disk;
 pub(crate) mod soak;
+pub(crate) mod suite;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -112,7 +112,7 @@ pub fn run(
                 let cost = measure(options, program, *spread)?;
                 let (program, name) = (program.display(), spread.name());
                 progress(&format!("round {}, {program}, {name} keys: {cost}", round + 1));
-                Ok(cost)
+                Ok::<_, Error>(cost)
             };
             pairs.push((one(&options.reference)?, one(&options.candidate)?));
         }

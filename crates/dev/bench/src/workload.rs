@@ -18,10 +18,15 @@ pub const LEASED_PREFIX: &str = "lease/";
 const FIRST_LEASE: i64 = 1 << 56;
 const LEASE_BYTES: usize = 9;
 /// Exclusive end of the key range with `KEY_PREFIX`.
-const KEY_END: &str = "bench0";
+pub(crate) const KEY_END: &str = "bench0";
 const DIGITS: usize = 11;
 /// Maximum number of distinct keys that the fixed-width key format allows.
 pub const MAX_KEYS: u64 = 100_000_000_000;
+
+/// Returns the key with this number.
+pub(crate) fn key_name(number: u64) -> String {
+    format!("{KEY_PREFIX}{number:0DIGITS$}")
+}
 
 /// The type of request that a workload sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

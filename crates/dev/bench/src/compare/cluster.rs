@@ -1,5 +1,6 @@
 //! A cluster of server processes on the loopback interface. Dropping it kills the processes.
 
+use std::ffi::OsStr;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use quoin_api::etcdserverpb::{
     MemberRemoveRequest, MemberRemoveResponse, MoveLeaderRequest, MoveLeaderResponse, RangeRequest,
     RangeResponse, StatusRequest, StatusResponse,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use super::certificates::BenchCertificates;
 use crate::Error;
@@ -32,8 +33,10 @@ const ADMIN_TIMEOUT: Duration = Duration::from_secs(60);
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a single readiness request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay between readiness probes.
+/// Delay between attempts of an administrative request.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Delay between the probes that time a start or a stop.
+const PROBE_INTERVAL: Duration = Duration::from_millis(1);
 /// Backend quota for all servers, large enough never to be reached.
 const QUOTA: &str = "8589934592";
 /// A quota of 128 GiB, for the scenarios with large stores.
@@ -198,17 +201,81 @@ impl BenchCluster {
 
     /// Kills member `index` and starts it again on the same data.
     pub(crate) fn restart(&mut self, index: usize) -> Result<(), Error> {
+        self.start_again(index).map(drop)
+    }
+
+    /// Like [`Self::restart`], and returns the new process ID.
+    pub(crate) fn start_again(&mut self, index: usize) -> Result<u32, Error> {
         self.members[index].kill();
-        self.members[index].respawn()
+        self.members[index].respawn()?;
+        Ok(self.members[index].pid())
+    }
+
+    /// Stops member `index` with SIGTERM. Its CPU clock stays readable until its next start.
+    pub(crate) fn terminate(&self, index: usize) -> Result<(), Error> {
+        let pid = Pid::from_child(&self.members[index].child);
+        let failed = |cause: rustix::io::Errno| Error::io("SIGTERM", cause.into());
+        kill_process(pid, Signal::TERM).map_err(failed)?;
+
+        let deadline = Instant::now() + ADMIN_TIMEOUT;
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+        while waitid(WaitId::Pid(pid), options).map_err(failed)?.is_none() {
+            if Instant::now() > deadline {
+                return Err(Error::Server(format!("m{index} does not stop")));
+            }
+            std::thread::sleep(PROBE_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// Kills member `index`, and deletes its data.
+    pub(crate) fn wipe(&mut self, index: usize) -> Result<(), Error> {
+        self.members[index].kill();
+        let directory = self.data_directory(index);
+        std::fs::remove_dir_all(&directory)
+            .map_err(|cause| Error::io(directory.display().to_string(), cause))
+    }
+
+    /// Returns the flags with which a restore writes the data of member `index`.
+    pub(crate) fn restore_flags(&self, index: usize) -> [String; 3] {
+        [
+            format!("--name=m{index}"),
+            format!("--initial-cluster={}", initial_cluster(&self.peer_urls)),
+            format!("--data-dir={}", self.data_directory(index).display()),
+        ]
+    }
+
+    /// Returns the peer URL of member `index`.
+    pub(crate) fn peer_url(&self, index: usize) -> &str {
+        &self.peer_urls[index]
+    }
+
+    /// Runs member `index` with etcd's `program` on `data`, and waits until it serves.
+    pub(crate) fn take_over(
+        &mut self,
+        index: usize,
+        program: &Path,
+        data: &Path,
+    ) -> Result<(), Error> {
+        let mut command = Command::new(program);
+        let is_known = |flag: &&OsStr| !flag.as_encoded_bytes().starts_with(b"--backup-");
+        command.args(self.members[index].command.get_args().filter(is_known));
+        command.arg("--data-dir").arg(data);
+        self.members[index].command = command;
+        self.restart(index)?;
+        self.wait_until_caught_up()
     }
 
     /// Kills member `index`, deletes its data, and adds it again through the member at `other`.
     pub(crate) fn replace(&mut self, index: usize, other: SocketAddr) -> Result<(), Error> {
+        self.readmit(index, other)?;
+        self.restart(index)
+    }
+
+    /// Like [`Self::replace`], without starting the member.
+    pub(crate) fn readmit(&mut self, index: usize, other: SocketAddr) -> Result<(), Error> {
         let id = self.status(index)?.header.unwrap_or_default().member_id;
-        self.members[index].kill();
-        let directory = self.data_directory(index);
-        std::fs::remove_dir_all(&directory)
-            .map_err(|cause| Error::io(directory.display().to_string(), cause))?;
+        self.wipe(index)?;
         self.change::<MemberRemoveResponse>(other, "MemberRemove", &MemberRemoveRequest { id })?;
         let peer_ur_ls = vec![self.peer_urls[index].clone()];
         let add = MemberAddRequest { peer_ur_ls, is_learner: false };
@@ -219,7 +286,7 @@ impl BenchCluster {
             self.change::<MemberListResponse>(*endpoint, "MemberList", &list)?;
         }
         self.members[index].command.arg("--initial-cluster-state=existing");
-        self.members[index].respawn()
+        Ok(())
     }
 
     /// Adds a read replica to a cluster without TLS, and waits until it serves requests. `route`
@@ -297,20 +364,30 @@ impl BenchCluster {
 
     fn wait_until_ready(&mut self, timeout: Duration) -> Result<(), Error> {
         let (deadline, access) = (Instant::now() + timeout, self.access.clone());
-        let probe = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
-        for endpoint in self.endpoints.clone() {
-            let path = RequestMode::RangeLinearizable.path();
-            let read = || call_with::<RangeResponse>(&access, endpoint, path, &probe, CALL_TIMEOUT);
-            while let Err(error) = read() {
-                self.check_running()?;
-                if Instant::now() > deadline {
-                    return Err(error);
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        }
-        Ok(())
+        self.endpoints.clone().into_iter().try_for_each(|endpoint| {
+            wait_for_read(&access, endpoint, deadline, || self.check_running())
+        })
     }
+}
+
+/// Repeats a linearizable read until it succeeds, or `check` fails.
+fn wait_for_read(
+    access: &ClientSecurity,
+    endpoint: SocketAddr,
+    deadline: Instant,
+    mut check: impl FnMut() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let probe = RangeRequest { key: b"ready".to_vec().into(), ..Default::default() };
+    let path = RequestMode::RangeLinearizable.path();
+    while let Err(error) = call_with::<RangeResponse>(access, endpoint, path, &probe, CALL_TIMEOUT)
+    {
+        check()?;
+        if Instant::now() > deadline {
+            return Err(error);
+        }
+        std::thread::sleep(PROBE_INTERVAL);
+    }
+    Ok(())
 }
 
 /// A process that logs to a file and is killed on drop.
@@ -329,6 +406,12 @@ impl ServerProcess {
 
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Waits until the process serves a linearizable read at `endpoint`, without TLS.
+    pub(crate) fn wait_until_serving(&mut self, endpoint: SocketAddr) -> Result<(), Error> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        wait_for_read(&ClientSecurity::default(), endpoint, deadline, || self.check_running())
     }
 
     fn respawn(&mut self) -> Result<(), Error> {
@@ -375,7 +458,7 @@ fn spawn(command: &mut Command, log: &Path) -> Result<Child, Error> {
 }
 
 /// Runs a membership command with retries: servers reject changes while peers are new.
-fn run_until_success(command: &mut Command) -> Result<(), Error> {
+pub(crate) fn run_until_success(command: &mut Command) -> Result<(), Error> {
     let deadline = Instant::now() + ADMIN_TIMEOUT;
     loop {
         let output = command.output().map_err(|cause| Error::io(format!("{command:?}"), cause))?;
