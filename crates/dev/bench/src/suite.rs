@@ -4,9 +4,12 @@
 //! programs and then with quoin's, so that a change in the machine affects both. Each operation is
 //! a fixed amount of work, in proportion to the size.
 //!
-//! Invariant: a failed operation or a wrong result ends the run with an error.
+//! Invariant: a failed operation or a wrong result fails the run.
 
+mod backups;
 mod data;
+mod json;
+mod library;
 mod meter;
 mod requests;
 mod stage;
@@ -28,7 +31,7 @@ struct Stage {
     run: fn(&mut StageRun<'_>) -> Result<(), Error>,
 }
 
-/// What a stage is compared with.
+/// The programs that a stage is compared with.
 #[derive(Clone, Copy)]
 enum Rival {
     Etcd,
@@ -37,13 +40,16 @@ enum Rival {
     None,
 }
 
-const STAGES: [Stage; 6] = [
+const STAGES: [Stage; 9] = [
     Stage { name: "grpc", rival: Rival::Etcd, run: requests::grpc },
     Stage { name: "cluster", rival: Rival::Etcd, run: requests::cluster },
     Stage { name: "proxies", rival: Rival::Etcd, run: requests::proxies },
     Stage { name: "tls", rival: Rival::Etcd, run: requests::tls },
+    Stage { name: "json", rival: Rival::Etcd, run: json::run },
     Stage { name: "v2", rival: Rival::EtcdWithV2, run: requests::v2 },
+    Stage { name: "library", rival: Rival::Etcd, run: library::run },
     Stage { name: "tools", rival: Rival::Etcd, run: tools::run },
+    Stage { name: "backups", rival: Rival::None, run: backups::run },
 ];
 
 /// Returns the names of all stages.

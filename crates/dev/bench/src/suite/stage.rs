@@ -35,7 +35,7 @@ pub(super) struct StageRun<'a> {
     pub(super) costs: Vec<Cost>,
 }
 
-/// What an operation has cost.
+/// The cost of one operation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cost {
     pub(super) name: String,

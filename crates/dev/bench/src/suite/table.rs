@@ -93,7 +93,7 @@ impl Rounds {
         self.candidate.first().map_or(0, |cost| cost.count)
     }
 
-    /// Returns etcd's time divided by ours in each round, in ascending order.
+    /// Returns etcd's time divided by quoin's in each round, in ascending order.
     fn speeds(&self) -> Vec<f64> {
         let rounds = self.reference.iter().zip(&self.candidate);
         let mut speeds: Vec<f64> = rounds.map(|(etcd, ours)| etcd.wall_s / ours.wall_s).collect();
@@ -113,7 +113,7 @@ impl Rounds {
         }
     }
 
-    /// Returns the medians of a figure as "etcd / ours", or nothing if both are zero.
+    /// Returns the medians of a figure as "etcd / quoin", or nothing if both are zero.
     fn pair(&self, figure: Figure) -> String {
         let sides = [&self.reference, &self.candidate].into_iter().filter(|it| !it.is_empty());
         let medians: Vec<f64> = sides.map(|it| median(it.iter().map(figure).collect())).collect();
