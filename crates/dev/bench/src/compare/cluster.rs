@@ -199,13 +199,8 @@ impl BenchCluster {
         }
     }
 
-    /// Kills member `index` and starts it again on the same data.
-    pub(crate) fn restart(&mut self, index: usize) -> Result<(), Error> {
-        self.start_again(index).map(drop)
-    }
-
-    /// Like [`Self::restart`], and returns the new process ID.
-    pub(crate) fn start_again(&mut self, index: usize) -> Result<u32, Error> {
+    /// Kills member `index` and starts it again on the same data. Returns the new process ID.
+    pub(crate) fn restart(&mut self, index: usize) -> Result<u32, Error> {
         self.members[index].kill();
         self.members[index].respawn()?;
         Ok(self.members[index].pid())
@@ -269,7 +264,7 @@ impl BenchCluster {
     /// Kills member `index`, deletes its data, and adds it again through the member at `other`.
     pub(crate) fn replace(&mut self, index: usize, other: SocketAddr) -> Result<(), Error> {
         self.readmit(index, other)?;
-        self.restart(index)
+        self.restart(index).map(drop)
     }
 
     /// Like [`Self::replace`], without starting the member.

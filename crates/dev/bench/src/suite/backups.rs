@@ -27,7 +27,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     cluster.wipe(0)?;
     let mut command = etcdutl(run, "restore --from");
     run.offline("etcdutl restore", command.arg(&url).args(cluster.restore_flags(0)))?;
-    cluster.start_again(0)?;
+    cluster.restart(0)?;
     cluster.wait_until_caught_up()?;
     expect_keys(&cluster, 0, run.keys)?;
     cluster.terminate(0)?;

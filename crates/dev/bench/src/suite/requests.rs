@@ -102,7 +102,7 @@ pub(super) fn cluster(run: &mut StageRun<'_>) -> Result<(), Error> {
         Effect::Writes,
         &cluster.pids()[..2],
         |meter| {
-            meter.add_server(cluster.start_again(2)?);
+            meter.add_server(cluster.restart(2)?);
             cluster.wait_until_caught_up()
         },
     )?;
@@ -187,20 +187,24 @@ pub(super) fn v2(run: &mut StageRun<'_>) -> Result<(), Error> {
         run.send(name, &route, LoadOptions { keys: KeySequence::random(run.seed, keys), ..load })?;
     }
 
-    let mut command = Command::new(run.program("etcdctl"));
-    command.env("ETCDCTL_API", "2").arg(format!("--endpoints={}", cluster.client_urls()[0]));
+    let mut command = v2_etcdctl(run, &cluster);
     let listed = run.time("v2: etcdctl ls", keys, Effect::None, &route.servers, |meter| {
         meter.tool(command.args(["--total-timeout=1m", "ls", "--recursive"]))
     })?;
     expect("number of keys", occurrences(&listed, KEY_PREFIX), keys)?;
 
     for line in [format!("set {} value", key_name(0)), format!("get {}", key_name(0))] {
-        let mut command = Command::new(run.program("etcdctl"));
-        command.env("ETCDCTL_API", "2").arg(format!("--endpoints={}", cluster.client_urls()[0]));
+        let mut command = v2_etcdctl(run, &cluster);
         let name = format!("v2: etcdctl {}", &line[..3]);
         run.repeat(&name, &route.servers, command.args(line.split(' ')), "value")?;
     }
     Ok(())
+}
+
+fn v2_etcdctl(run: &StageRun<'_>, cluster: &BenchCluster) -> Command {
+    let mut command = Command::new(run.program("etcdctl"));
+    command.env("ETCDCTL_API", "2").arg(format!("--endpoints={}", cluster.client_urls()[0]));
+    command
 }
 
 impl StageRun<'_> {

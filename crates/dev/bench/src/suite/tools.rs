@@ -96,7 +96,7 @@ fn restore(
 /// Times the start of the stopped member, until it serves a linearizable read.
 fn start(run: &mut StageRun<'_>, name: &str, cluster: &mut BenchCluster) -> Result<(), Error> {
     run.time(name, run.keys, Effect::Writes, &[], |meter| {
-        meter.add_server(cluster.start_again(0)?);
+        meter.add_server(cluster.restart(0)?);
         cluster.wait_until_caught_up()
     })?;
     expect_keys(cluster, 0, run.keys)
