@@ -9,6 +9,7 @@
 //! - A transaction that is dropped before its commit leaves the index as it was.
 //! - The first meta is always the current one, so it changes atomically with the [`Stamp`].
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Range;
 
@@ -146,11 +147,42 @@ impl<F: PageFile> Transaction<'_, F> {
         rows: &mut dyn Iterator<Item = (Bytes, UpdateValue)>,
         bytes_max: u64,
     ) -> Result<Option<usize>, F::Error> {
-        let mut elements = rows.map(|(key, value)| Element {
-            key: UpdateValue::Bytes(key),
-            payload: ElementPayload::Value(value),
-        });
-        self.replace_leaves(self.index.tree_of(bucket), first, &mut elements, bytes_max)
+        let tree = self.index.tree_of(bucket);
+        self.replace_leaves(tree, first, &mut rows.map(leaf_element), bytes_max)
+    }
+
+    /// Updates the leaves of `bucket` around the `changed` keys. All other rows must be unchanged.
+    ///
+    /// `rows_from` returns the ascending rows from the first key of a leaf on, or all for an empty
+    /// key.
+    ///
+    /// # Errors
+    /// Fails as [`Self::replace`] does.
+    pub fn update<R: Iterator<Item = (Bytes, UpdateValue)>>(
+        &mut self,
+        bucket: &str,
+        changed: impl Iterator<Item = impl AsRef<[u8]>>,
+        rows_from: impl Fn(&[u8]) -> R,
+    ) -> Result<(), F::Error> {
+        let tree = self.index.tree_of(bucket);
+        let runs = runs_around(&self.index.trees[tree][0], changed);
+        let Some((first, last)) = runs.first().zip(runs.last()) else { return Ok(()) };
+        let untouched = self.leaves(bucket) - last.end;
+
+        // In this order, the positions of the remaining runs stay valid.
+        for run in runs.iter().rev() {
+            let start = self.first_key(bucket, run.start).filter(|_| run.start > 0);
+            let end = self.first_key(bucket, run.end).map(Bytes::copy_from_slice);
+            let rows = rows_from(start.unwrap_or_default());
+            let rows = rows.take_while(|(key, _)| end.as_ref().is_none_or(|end| key < end));
+
+            let PageIndex { trees, space, .. } = &mut *self.index;
+            let builder = level::LevelBuilder::new(PageKind::Leaf, &mut self.output, space);
+            let old = &trees[tree][0][run.clone()];
+            let (_, built) = builder.rebuild(old, &mut rows.map(leaf_element), u64::MAX)?;
+            self.splice(tree, 0, run.clone(), built);
+        }
+        self.update_all_branches(tree, first.start..self.leaves(bucket) - untouched)
     }
 
     /// Writes the root bucket, and commits with `stamp`. The empty buckets among `optional` are
@@ -199,12 +231,22 @@ impl<F: PageFile> Transaction<'_, F> {
         let (count, built) = builder.rebuild(&leaves[first..], elements, bytes_max)?;
 
         let next = (first + count < leaves.len()).then_some(first + built.len());
-        let mut changed = self.splice(tree, 0, first..first + count, built);
+        let changed = self.splice(tree, 0, first..first + count, built);
+        self.update_all_branches(tree, changed)?;
+        Ok(next)
+    }
+
+    /// Updates every level above the `changed` leaves.
+    fn update_all_branches(
+        &mut self,
+        tree: usize,
+        mut changed: Range<usize>,
+    ) -> Result<(), F::Error> {
         for depth in 1.. {
             let Some(above) = self.update_branches(tree, depth, changed)? else { break };
             changed = above;
         }
-        Ok(next)
+        Ok(())
     }
 
     /// Updates the branches at `depth` above the `changed` pages. Returns the positions of the
@@ -272,6 +314,27 @@ impl<F> std::fmt::Debug for Transaction<'_, F> {
     }
 }
 
+/// Returns the positions of the `leaves` that `keys` belong to, as ascending runs that do not touch.
+/// Each run includes one more leaf, with which a shrunken one can merge.
+fn runs_around(
+    leaves: &[KnownPage],
+    keys: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> Vec<Range<usize>> {
+    let rank = |key: &[u8]| leaves.partition_point(|leaf| *leaf.first_key <= *key);
+    let mut positions = BTreeSet::new();
+    positions.extend(keys.map(|key| rank(key.as_ref()).saturating_sub(1)));
+
+    let mut runs: Vec<Range<usize>> = Vec::new();
+    for position in positions {
+        let end = leaves.len().min(position + 2);
+        match runs.last_mut() {
+            Some(last) if position <= last.end => last.end = end,
+            Some(_) | None => runs.push(position..end),
+        }
+    }
+    runs
+}
+
 /// Returns the positions of the `branches` above the `changed` children, and of all their children.
 ///
 /// It includes the branches of the two unchanged neighbors. Each branch keeps a child that way, and
@@ -335,6 +398,10 @@ impl Extent for UpdateValue {
     fn extent(&self) -> usize {
         self.bytes()
     }
+}
+
+fn leaf_element((key, value): (Bytes, UpdateValue)) -> Element<UpdateValue> {
+    Element { key: UpdateValue::Bytes(key), payload: ElementPayload::Value(value) }
 }
 
 fn key_of(element: &Element<UpdateValue>) -> &Bytes {

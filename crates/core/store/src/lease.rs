@@ -21,8 +21,6 @@ pub(crate) struct Leases {
     by_id: Tree<LeaseEntry>,
     /// Wrapping sum of the hashes of all lease IDs, used in the state hash.
     sum: u64,
-    /// Counts the changes of anything but the attached keys. It is local to this process.
-    changes: u64,
 }
 
 /// The stored fields of a lease. The ID is the tree key.
@@ -107,14 +105,12 @@ impl Leases {
         let row = LeaseEntry { ttl_s, remaining_ttl_s, keys: Tree::default() };
         self.by_id.upsert(&ordered(id), |slot| *slot = row);
         self.sum = self.sum.wrapping_add(lease_hash(id));
-        self.changes += 1;
     }
 
     /// Removes a lease and returns its attached keys in ascending order.
     pub(crate) fn revoke(&mut self, id: i64) -> Result<Vec<Vec<u8>>, Error> {
         let row = self.by_id.remove(&ordered(id)).ok_or(Error::LeaseNotFound)?;
         self.sum = self.sum.wrapping_sub(lease_hash(id));
-        self.changes += 1;
         // The order determines the sub revisions of the deletions, so it must be the same on all
         // members.
         Ok(row.keys.iter().map(|slot| slot.key()).collect())
@@ -126,7 +122,6 @@ impl Leases {
         // the lease.
         if self.contains(id) {
             self.by_id.upsert(&ordered(id), |row| row.remaining_ttl_s = remaining_ttl_s);
-            self.changes += 1;
         }
     }
 
@@ -164,9 +159,12 @@ impl Leases {
         self.by_id.count().total
     }
 
-    /// Returns a number that changes with each grant, revocation and lease checkpoint.
-    pub(crate) fn changes(&self) -> u64 {
-        self.changes
+    /// Returns the IDs of the leases that were granted, revoked or checkpointed since `old`.
+    pub(crate) fn changes_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = i64> + 'a {
+        let is_same = |left: &LeaseEntry, right: &LeaseEntry| {
+            (left.ttl_s, left.remaining_ttl_s) == (right.ttl_s, right.remaining_ttl_s)
+        };
+        self.by_id.changes_since(&old.by_id, is_same).map(|key| id_of(&key))
     }
 
     /// Returns the sum of the hashes of all lease IDs. It is part of the state hash, which members

@@ -19,6 +19,7 @@ use std::sync::Arc;
 mod builder;
 mod column;
 mod cursor;
+mod diff;
 mod node;
 mod packed;
 #[cfg(test)]
@@ -132,5 +133,15 @@ impl<V: TreeValue> Tree<V> {
     /// Iterates over all keys in ascending order.
     pub(crate) fn iter(&self) -> Cursor<'_, V> {
         self.range(&[], None)
+    }
+
+    /// Returns the keys that were added, changed or removed since `old`, in no special order. The
+    /// nodes that both trees share are skipped.
+    pub(crate) fn changes_since<'a>(
+        &'a self,
+        old: &'a Self,
+        is_same: fn(&V, &V) -> bool,
+    ) -> impl Iterator<Item = Vec<u8>> + 'a {
+        diff::differences(self.root.as_deref(), old.root.as_deref(), is_same)
     }
 }

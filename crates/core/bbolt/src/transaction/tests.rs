@@ -1,3 +1,4 @@
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -58,6 +59,19 @@ fn replace(transaction: &mut Transaction<'_, MemoryFile>, rows: &Rows, step_byte
         let mut rest = rest.map(|(key, value)| (key.clone(), UpdateValue::Bytes(value.clone())));
         next = transaction.replace("a", leaf, &mut rest, step_bytes).unwrap();
     }
+}
+
+/// Changes bucket `a` from `old` to `rows`, and returns the number of rows that it has read.
+fn update(transaction: &mut Transaction<'_, MemoryFile>, old: &Rows, rows: &Rows) -> usize {
+    let read = Cell::new(0);
+    let changed = old.keys().chain(rows.keys()).filter(|key| old.get(*key) != rows.get(*key));
+    let rows_from = |start: &[u8]| {
+        let rest =
+            rows.range(Bytes::copy_from_slice(start)..).inspect(|_| read.update(|it| it + 1));
+        rest.map(|(key, value)| (key.clone(), UpdateValue::Bytes(value.clone())))
+    };
+    transaction.update("a", changed, rows_from).unwrap();
+    read.get()
 }
 
 fn commit(file: &mut MemoryFile, index: &mut PageIndex, rows: &Rows, ceiling: u64) {
@@ -187,6 +201,54 @@ fn one_change_writes_few_pages() {
         commit(&mut file, &mut index, &rows, u64::MAX);
         assert!(file.written_pages <= 24, "key {number}: {} pages", file.written_pages);
     }
+    check(&file, &index, &rows);
+}
+
+#[test]
+fn update_follows_scattered_changes() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut committed = Rows::new();
+    let (mut file, mut index) = written(&committed);
+    for round in 0..300 {
+        let mut rows = committed.clone();
+        for _ in 0..random.u8(1..6) {
+            let first = random.u32(..1500);
+            let keys =
+                (first..first + random.u32(1..20).pow(2)).step_by(random.usize(1..4)).map(key);
+            match random.usize(..12) {
+                0 if round % 10 == 0 => rows.clear(),
+                0..6 => keys.for_each(|key| drop(rows.remove(&key))),
+                size => rows.extend(keys.map(|key| (key, vec![round as u8; size.pow(3)].into()))),
+            }
+        }
+
+        index.space.release(|_, _| true);
+        let mut transaction = index.begin(&mut file, u64::MAX);
+        update(&mut transaction, &committed, &rows);
+        if random.u8(..5) > 0 {
+            transaction.commit(STAMP, &[]).unwrap();
+            committed = rows;
+        } else {
+            drop(transaction);
+        }
+        check(&file, &index, &committed);
+    }
+}
+
+#[test]
+fn update_reads_only_the_rows_near_its_changes() {
+    let old = rows_of(0..4000, 0);
+    let (mut file, mut index) = written(&old);
+    let mut rows = old.clone();
+    rows.remove(&key(0));
+    rows.insert(key(2000), Bytes::from("changed"));
+    rows.insert(key(5000), Bytes::new());
+
+    file.written_pages = 0;
+    let mut transaction = index.begin(&mut file, u64::MAX);
+    assert!(update(&mut transaction, &old, &rows) <= 40);
+    transaction.commit(STAMP, &[]).unwrap();
+    assert!(file.written_pages <= 24, "{} pages", file.written_pages);
     check(&file, &index, &rows);
 }
 

@@ -1,12 +1,13 @@
 //! Keeps a database file in step with the store, at a cost in proportion to the changes.
 //!
 //! New records extend the `key` bucket. After a compaction, a *sweep* passes over that bucket and
-//! drops the compacted records, a few megabytes per update. The other buckets are compared with the
-//! view, the large ones only if they have changed.
+//! drops the compacted records, a few megabytes per update. Of the leases and the v2 nodes, only the
+//! changed ones are visited. The other buckets are compared with the view.
 //!
 //! Invariant: the file has every record since its last finished compaction, except that a sweep has
 //! dropped the oldest compacted ones. etcd's own file is like that while it compacts.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,8 +24,9 @@ use super::v2_row::{self, V2_NODES};
 use super::{AUTH_ROLES, AUTH_USERS, BUCKETS, KEY, LEASE};
 use crate::auth::Auth;
 use crate::kv::NEVER_COMPACTED;
-use crate::membership::Membership;
+use crate::lease::Leases;
 use crate::revision::{Revision, next_main};
+use crate::v2::V2View;
 use crate::view::{KeptRevisions, View};
 
 /// The bytes that one update writes for a sweep. The pages that they replace are not free yet, so
@@ -59,15 +61,12 @@ pub trait DbOutput {
 }
 
 /// As much of a view as shows what has changed since. The view itself would keep files on disk.
-#[derive(Debug)]
 struct WrittenState {
     applied: u64,
     revision: i64,
-    lease_changes: u64,
+    leases: Leases,
     auth: Arc<Auth>,
-    membership: Arc<Membership>,
-    /// The index and the hash of the v2 store.
-    v2: (u64, u64),
+    v2: V2View,
 }
 
 #[derive(Debug)]
@@ -247,15 +246,20 @@ impl DbContents {
     }
 }
 
+impl fmt::Debug for WrittenState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WrittenState").field("applied", &self.applied).finish_non_exhaustive()
+    }
+}
+
 impl WrittenState {
     fn of(view: &View) -> Self {
         Self {
             applied: view.applied().index,
             revision: view.revision,
-            lease_changes: view.leases.changes(),
+            leases: view.leases.clone(),
             auth: Arc::clone(&view.auth),
-            membership: Arc::clone(&view.membership),
-            v2: (view.v2.index(), view.v2.hash()),
+            v2: view.v2().clone(),
         }
     }
 }
@@ -308,36 +312,45 @@ fn append<O: DbOutput>(
     transaction.replace(KEY, leaf, &mut record_rows(view, first, |_| true), u64::MAX).map(drop)
 }
 
-/// Writes all buckets but `key`. It skips the large ones that are as in the state `written`.
+/// Writes all buckets but `key`. It skips what is as in the state `written`.
 fn write_other_buckets<O: DbOutput>(
     transaction: &mut ViewTransaction<'_, '_, O>,
     view: &View,
     finished: i64,
     written: Option<&WrittenState>,
 ) -> UpdateResult<(), O> {
-    let now = WrittenState::of(view);
-    let has_leases = written.is_some_and(|it| it.lease_changes == now.lease_changes);
-    let has_auth = written.is_some_and(|it| Arc::ptr_eq(&it.auth, &now.auth));
-    let has_v2 =
-        written.is_some_and(|it| it.v2 == now.v2 && Arc::ptr_eq(&it.membership, &now.membership));
+    let leases = |from: &[u8]| pairs(rows::lease_rows(view, from));
+    if let Some(written) = written {
+        let changed = view.leases.changes_since(&written.leases).map(i64::to_be_bytes);
+        transaction.update(LEASE, changed, leases)?;
+    } else {
+        transaction.replace(LEASE, 0, &mut leases(&[]), u64::MAX)?;
+    }
+
+    let nodes = |from: &[u8]| pairs(v2_row::node_rows(view, from));
+    if let Some(written) = written.filter(|it| it.v2.is_used() == view.v2().is_used()) {
+        let changed = view.v2().changes_since(&written.v2).map(|key| v2_row::row_key(&key));
+        transaction.update(V2_NODES, changed, nodes)?;
+    } else {
+        transaction.replace(V2_NODES, 0, &mut nodes(&[]), u64::MAX)?;
+    }
+
+    if written.is_none_or(|it| !Arc::ptr_eq(&it.auth, &view.auth)) {
+        transaction.replace(AUTH_ROLES, 0, &mut pairs(rows::role_rows(view)), u64::MAX)?;
+        transaction.replace(AUTH_USERS, 0, &mut pairs(rows::user_rows(view)), u64::MAX)?;
+    }
 
     let small = DbRows::for_update(view, finished).small_rows();
-    for bucket in bucket_names() {
-        let rows: Box<dyn Iterator<Item = DbRow>> = match bucket {
-            KEY => continue,
-            LEASE if has_leases => continue,
-            AUTH_ROLES | AUTH_USERS if has_auth => continue,
-            V2_NODES if has_v2 => continue,
-            LEASE => Box::new(rows::lease_rows(view)),
-            AUTH_ROLES => Box::new(rows::role_rows(view)),
-            AUTH_USERS => Box::new(rows::user_rows(view)),
-            V2_NODES => Box::new(v2_row::node_rows(view)),
-            _ => Box::new(small.iter().filter(|row| row.bucket == bucket).cloned()),
-        };
-        let mut rows = rows.map(|row| (row.key, UpdateValue::Bytes(row.value)));
-        transaction.replace(bucket, 0, &mut rows, u64::MAX)?;
+    let is_small = |bucket: &&str| ![KEY, LEASE, AUTH_ROLES, AUTH_USERS].contains(bucket);
+    for bucket in BUCKETS.into_iter().filter(is_small) {
+        let rows = small.iter().filter(|row| row.bucket == bucket).cloned();
+        transaction.replace(bucket, 0, &mut pairs(rows), u64::MAX)?;
     }
     Ok(())
+}
+
+fn pairs(rows: impl Iterator<Item = DbRow>) -> impl Iterator<Item = (Bytes, UpdateValue)> {
+    rows.map(|row| (row.key, UpdateValue::Bytes(row.value)))
 }
 
 /// Returns the rows of the records from `first` on that `is_kept` accepts, without reading them.

@@ -263,8 +263,10 @@ pub(super) fn user_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
     view.auth().users().map(|user| row(AUTH_USERS, &user.name, user.encode_to_vec()))
 }
 
-pub(super) fn lease_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
-    leases(view, 0).map(|lease| lease_row(&lease))
+/// Returns the rows of the leases from the key `from` on, or all if it is empty.
+pub(super) fn lease_rows<'a>(view: &'a View, from: &[u8]) -> impl Iterator<Item = DbRow> + use<'a> {
+    let first = from.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
+    leases(view, first).map(|lease| lease_row(&lease))
 }
 
 fn lease_row(&Lease { id, ttl_s, remaining_ttl_s, .. }: &Lease) -> DbRow {

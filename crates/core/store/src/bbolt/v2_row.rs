@@ -100,14 +100,19 @@ fn meta_row(view: &View, version: &[u8], nodes: Vec<StoredNode>) -> (&'static [u
     (V2_STORE, row.into())
 }
 
-/// Returns the rows of the bucket `quoinV2Nodes`, of which an unused v2 store has none.
-pub(super) fn node_rows(view: &View) -> impl Iterator<Item = DbRow> + '_ {
+/// Returns the key of the row that has the node with `node_key`.
+pub(super) fn row_key(node_key: &[u8]) -> Vec<u8> {
+    // The root's key is empty, which bbolt does not allow.
+    [b"/", &node_key[..node_key.len().min(NODE_KEY_BYTES)]].concat()
+}
+
+/// Returns the rows of the bucket `quoinV2Nodes` from the key `from` on. An unused v2 store has
+/// none.
+pub(super) fn node_rows<'a>(view: &'a View, from: &[u8]) -> impl Iterator<Item = DbRow> + use<'a> {
     let is_used = view.v2().is_used();
-    let keyed = view.v2().keyed_rows(None).take_while(move |_| is_used).map(|(key, row)| {
-        // The root's key is empty, which bbolt does not allow.
-        let key = [b"/", &key[..key.len().min(NODE_KEY_BYTES)]].concat();
-        (key, StoredNode::from(row))
-    });
+    let nodes = view.v2().keyed_rows(from.get(1..).unwrap_or_default());
+    let nodes = nodes.take_while(move |_| is_used);
+    let keyed = nodes.map(|(key, row)| (row_key(&key), StoredNode::from(row)));
 
     let mut keyed = keyed.peekable();
     std::iter::from_fn(move || {

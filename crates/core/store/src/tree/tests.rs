@@ -1,4 +1,5 @@
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -152,8 +153,15 @@ fn run(steps: Vec<Step>, mut probes: Vec<Vec<u8>>) {
     }
     probes.extend([vec![], vec![0], vec![0xff; 8], b"/registry/pods/01500".to_vec()]);
     check(&tree, &model, &probes);
-    for (tree, model) in snapshots {
-        check(&tree, &model, &probes);
+    for (old_tree, old_model) in snapshots {
+        check(&old_tree, &old_model, &probes);
+
+        let mut found: Vec<_> = tree.changes_since(&old_tree, Number::eq).collect();
+        found.sort();
+        let keys: BTreeSet<_> = model.keys().chain(old_model.keys()).collect();
+        assert!(
+            found.iter().eq(keys.into_iter().filter(|it| model.get(*it) != old_model.get(*it)))
+        );
     }
     let mut builder = Builder::default();
     for (key, value) in &model {
@@ -188,6 +196,23 @@ fn ascending_inserts_produce_full_leaves() {
         let slot = tree.live_from(n as usize, None).next().unwrap();
         assert_eq!(slot.key(), n.to_be_bytes());
     }
+}
+
+#[test]
+fn comparison_skips_shared_leaves() {
+    thread_local!(static COMPARED: Cell<usize> = const { Cell::new(0) });
+    let mut tree = Tree::<Number>::default();
+    (0_u32..20_000).for_each(|n| tree.upsert(&n.to_be_bytes(), |_| ()));
+    let old = tree.clone();
+    tree.upsert(&7000_u32.to_be_bytes(), |value| value.0 = 1);
+    tree.remove(&15_000_u32.to_be_bytes());
+
+    let changes = tree.changes_since(&old, |left, right| {
+        COMPARED.set(COMPARED.get() + 1);
+        left == right
+    });
+    assert_eq!(changes.collect::<Vec<_>>(), [7000_u32, 15_000].map(u32::to_be_bytes));
+    assert!(COMPARED.get() <= 2 * MAX_WIDTH, "{}", COMPARED.get());
 }
 
 fn count_leaves<V: TreeValue>(node: &TreeNode<V>, leaves: &mut usize) {

@@ -131,16 +131,21 @@ impl V2View {
     /// Returns the nodes in key order, each directory before its children, starting at or after
     /// path `from`.
     pub fn rows(&self, from: Option<&[u8]>) -> impl Iterator<Item = V2Row> + '_ {
-        self.keyed_rows(from).map(|(_, row)| row)
+        let from = from.map_or_else(Vec::new, |path| path::encode(&path::clean(path)));
+        self.keyed_rows(&from).map(|(_, row)| row)
     }
 
-    /// Like [`Self::rows`], with the key that each node is sorted by.
+    /// Returns the keys of the nodes that were created, changed or deleted since `old`.
+    pub(crate) fn changes_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = Vec<u8>> + 'a {
+        self.nodes.changes_since(&old.nodes, V2TreeNode::eq)
+    }
+
+    /// Returns the nodes with the key that each is sorted by, from the key `from` on.
     pub(crate) fn keyed_rows(
         &self,
-        from: Option<&[u8]>,
+        from: &[u8],
     ) -> impl Iterator<Item = (Vec<u8>, V2Row)> + use<'_> {
-        let from = from.map_or_else(Vec::new, |path| path::encode(&path::clean(path)));
-        self.nodes.range(&from, None).map(|slot| {
+        self.nodes.range(from, None).map(|slot| {
             let V2TreeNode { created_index, modified_index, expiration_ns, value } = slot.value();
             let key = slot.key();
             let path = path::decode(&key);

@@ -9,7 +9,7 @@ use quoin_api::etcdserverpb::{
     AuthRoleAddRequest, CompactionRequest, DeleteRangeRequest, InternalRaftRequest,
     LeaseGrantRequest, LeaseRevokeRequest, PutRequest, Request,
 };
-use quoin_store::{AppliedEntry, DbContents, EntryData, Store};
+use quoin_store::{AppliedEntry, DbContents, EntryData, Lease, Store};
 use quoin_vfs::{OpenMode, with_small_thresholds};
 
 use super::*;
@@ -112,7 +112,8 @@ fn check_file(fs: &dyn FileSystem, path: &Path, views: &[View]) {
 
     let found = import.into_loaded_with_v2(stamp.term).unwrap().store.view();
     check_same(&found, expected);
-    assert!(found.leases().map(|it| it.id).eq(expected.leases().map(|it| it.id)));
+    let granted = |lease: Lease| (lease.id, lease.ttl_s);
+    assert!(found.leases().map(granted).eq(expected.leases().map(granted)));
     assert!(found.auth().roles().eq(expected.auth().roles()));
     assert!(found.v2().rows(Some(b"/1")).eq(expected.v2().rows(Some(b"/1"))));
 }
@@ -148,6 +149,39 @@ fn database_follows_random_changes_in_bounded_space() {
         }
         assert!(sweeping > 20, "{sweeping}");
     });
+}
+
+/// The leases and the v2 nodes fill many leaves, in memory and in the file.
+#[test]
+fn database_follows_many_leases_and_v2_nodes() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut store = large_store();
+    let mut db = locked_with(&handle(&new_fs()), &store);
+    for second in 0..100 {
+        for _ in 0..random.u32(1..16).pow(2) {
+            let id = random.i64(-1500..1500);
+            let path = format!("/1/{}/{}{id}", id % 20, "n".repeat(random.usize(..20) / 19 * 600));
+            let delete = |path: String| {
+                let method = "DELETE".to_owned();
+                Some(Request { method, path: path.into(), recursive: true, ..Default::default() })
+            };
+
+            let mut request = InternalRaftRequest::default();
+            match random.u8(..200) {
+                0 => request.v2 = delete(format!("/1/{}", id % 20)),
+                1..20 => request.v2 = delete(path),
+                20..90 => request.lease_grant = Some(LeaseGrantRequest { id, ttl: second + 1 }),
+                90..130 => request.lease_revoke = Some(LeaseRevokeRequest { id }),
+                _ => {
+                    set_v2(&mut store, path, random.usize(..300));
+                    continue;
+                }
+            }
+            apply(&mut store, &request);
+        }
+        assert_eq!(update_at(&mut db, &store, second.unsigned_abs() * 1000), Updated::InPlace);
+    }
+    assert!(store.view().leases().count() > 1000);
 }
 
 #[test]
