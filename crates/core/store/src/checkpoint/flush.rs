@@ -221,8 +221,9 @@ impl<'a> Flush<'a> {
             let record = filled(slots, slot);
             // During garbage collection the key index still references compacted records, and every
             // indexed revision must have a record.
-            if checkpoint.has_garbage || checkpoint.view.is_kept(record) {
-                locations.push(&self.append(record)?);
+            let is_kept = checkpoint.view.is_kept(record);
+            if checkpoint.has_garbage || is_kept {
+                locations.push(&self.append(record, is_kept)?);
                 kept.push(Some(record.bytes.clone()));
             }
         }
@@ -265,7 +266,7 @@ impl<'a> Flush<'a> {
                 let bytes = chunk.bytes(slot).or_else(|| read.next().flatten());
                 let record = bytes.map(|bytes| location.record(bytes));
                 match record.filter(|record| checkpoint.view.is_kept(record)) {
-                    Some(record) => after.push(&self.append(&record)?),
+                    Some(record) => after.push(&self.append(&record, true)?),
                     // Keep the old location. Older views may still read a compacted record from the
                     // old file, which stays open after it is unlinked.
                     None => after.push(location),
@@ -314,11 +315,13 @@ impl<'a> Flush<'a> {
 
     /// Writes `record` to a segment and returns its location. A value that is in a hard-linked WAL
     /// segment is not copied. An incremental checkpoint also collects the change for its key file.
-    fn append(&mut self, record: &Record) -> Result<SegmentLocation<'_>, CheckpointError> {
+    fn append(
+        &mut self,
+        record: &Record,
+        is_kept: bool,
+    ) -> Result<SegmentLocation<'_>, CheckpointError> {
         // A row for a compacted record could revive a key whose tombstone is gone.
-        if let Some(changes) = &mut self.changes
-            && self.checkpoint.view.is_kept(record)
-        {
+        if is_kept && let Some(changes) = &mut self.changes {
             changes.push(WrittenChange::of(record));
         }
 
