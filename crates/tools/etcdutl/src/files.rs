@@ -3,7 +3,9 @@
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{self, SHA256};
@@ -74,6 +76,19 @@ pub(crate) fn verify_checksum(fs: &dyn FileSystem, path: &Path) -> Result<Checks
     }
     let (expected, found) = (decimal(&expected), decimal(found.as_ref()));
     Err(format!("expected sha256 {expected}, got {found}: {} is corrupt", path.display()))
+}
+
+/// Runs two passes over the same data at the same time, and returns both results.
+pub(crate) fn side_by_side<A: Send, B>(
+    first: impl FnOnce() -> A + Send,
+    second: impl FnOnce() -> B,
+) -> Result<(A, B), String> {
+    thread::scope(|scope| {
+        let spawned = thread::Builder::new().spawn_scoped(scope, first);
+        let spawned = spawned.map_err(|error| format!("cannot start a thread: {error}"))?;
+        let second = second();
+        Ok((spawned.join().unwrap_or_else(|panic| resume_unwind(panic)), second))
+    })
 }
 
 fn sum_of(file: &dyn File, end: u64) -> io::Result<digest::Digest> {
@@ -178,7 +193,7 @@ pub(crate) fn wait_for_lock(
             is_quiet = false;
             eprint(&capnslog_line(&format!("waiting to acquire lock on {}", path.display())));
         }
-        std::thread::sleep(LOCK_RETRY);
+        thread::sleep(LOCK_RETRY);
     }
 }
 

@@ -29,7 +29,7 @@ use quoin_wal::{Wal, WalError, WalMetadata, WalOptions};
 
 use crate::cluster::RestoredCluster;
 use crate::created::{Created, LOST_AND_FOUND};
-use crate::files::failed;
+use crate::files::{failed, side_by_side};
 
 /// The term of all entries in a restored member's WAL.
 pub(crate) const FIRST_TERM: Term = Term(1);
@@ -113,8 +113,13 @@ impl NewMember {
 
     fn write_store(&self, fs: &dyn FileSystem, store: &mut Store) -> Result<(), String> {
         let dir = self.dir();
-        restored::write_store(fs, &dir, store).map_err(|error| error.to_string())?;
-        etcd_db::write_new(fs, &dir, &store.view(), now_ms()).map_err(|error| error.to_string())
+        let view = store.view();
+        let (database, checkpoint) = side_by_side(
+            || etcd_db::write_new(fs, &dir, &view, now_ms()),
+            || restored::write_store(fs, &dir, store),
+        )?;
+        checkpoint.map_err(|error| error.to_string())?;
+        database.map_err(|error| error.to_string())
     }
 
     fn write_log(&self, fs: &Arc<dyn FileSystem>) -> Result<(), RecoverError> {

@@ -19,7 +19,7 @@ use quoin_vfs::FileSystem;
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
 use crate::cluster::RestoredCluster;
 use crate::config_file::{self, CONFIG_FILE};
-use crate::files::{Checksum, path_of, verify_checksum};
+use crate::files::{Checksum, path_of, side_by_side, verify_checksum};
 use crate::handover::Handover;
 use crate::new_member::{FIRST_TERM, NewMember};
 
@@ -190,7 +190,9 @@ impl Restore {
             // The steps below report an unreadable file.
             Ok(Origin::Other) | Err(_) => {}
         }
-        let sum = verify_checksum(fs, &self.snapshot);
+
+        let verify = || verify_checksum(fs, &self.snapshot);
+        let (sum, import) = side_by_side(verify, || DbImport::read(fs, &self.snapshot))?;
         let is_saved = matches!(sum, Ok(Checksum::Valid));
         match sum {
             Ok(Checksum::Valid) => {}
@@ -204,7 +206,7 @@ impl Restore {
             }
             Err(error) => return Err(error),
         }
-        let import = DbImport::read(fs, &self.snapshot).map_err(|error| error.to_string())?;
+        let import = import.map_err(|error| error.to_string())?;
         self.check_newer_log(fs, import.index(), is_saved)?;
 
         // The old cluster's index, term and members are discarded, so any term works here.

@@ -13,7 +13,7 @@ use quoin_cli::exit::Exit;
 use quoin_vfs::FileSystem;
 
 use crate::action::{UtlAction, UtlCommand, UtlInvocation};
-use crate::files::{check_exists, path_of, verify_checksum};
+use crate::files::{check_exists, path_of, side_by_side, verify_checksum};
 use crate::printer::{self, SnapshotFileStatus, UtlFormat};
 
 const HELP: &str = "\
@@ -46,7 +46,11 @@ pub(super) fn run(invocation: &UtlInvocation) -> Result<(), Exit> {
 }
 
 fn status(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFileStatus, String> {
-    verify_checksum(fs, path)?;
+    let (sum, status) = side_by_side(|| verify_checksum(fs, path), || scan(fs, path))?;
+    sum.and(status)
+}
+
+fn scan(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFileStatus, String> {
     let db = Db::open(fs, path).map_err(|error| error.to_string())?;
     let mut count = StatusAccumulator::default();
     for bucket in db.buckets() {
@@ -70,7 +74,7 @@ fn status(fs: &dyn FileSystem, path: &Path) -> Result<SnapshotFileStatus, String
 struct StatusAccumulator {
     hash: u32,
     revision: i64,
-    keys: HashSet<Bytes>,
+    keys: HashSet<Box<[u8]>>,
     version: String,
 }
 
@@ -97,13 +101,12 @@ impl StatusAccumulator {
             _ => return None,
         };
         self.revision = i64::from_be_bytes(*key.first_chunk()?);
-        // Copy the key, because a slice of the page would keep the whole page in memory.
         let pair = KeyValue::decode(value.clone()).ok()?;
-        let key = Bytes::copy_from_slice(&pair.key);
         if is_deletion {
-            self.keys.remove(&key);
+            self.keys.remove(pair.key.as_ref());
         } else {
-            self.keys.insert(key);
+            // Copy the key, because a slice of the page would keep the whole page in memory.
+            self.keys.insert(pair.key.as_ref().into());
         }
         Some(())
     }
