@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quoin_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use rustls::client::Resumption;
 use rustls::client::WantsClientCert;
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
@@ -49,6 +50,8 @@ impl ClientSecurity {
 
     fn with_config(mut self, mut config: ClientConfig) -> Self {
         config.alpn_protocols = vec![b"h2".to_vec()];
+        // As in etcd's own client.
+        config.resumption = Resumption::disabled();
         self.tls = Some(Arc::new(config));
         self
     }

@@ -15,15 +15,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
-
 use crate::access::ClientSecurity;
-use crate::call::call;
 use crate::figures::Figures;
 use crate::load::{self, StopAfter};
 use crate::report::LoadReport;
 use crate::threads::ThreadSnapshot;
-use crate::workload::{KEY_PREFIX, KeySequence, RequestMode};
+use crate::workload::{KeySequence, RequestMode};
 use crate::{Error, process, watch};
 
 pub(crate) use cluster::{BenchCluster, BenchDir, LARGE_QUOTA, ServerProcess};
@@ -37,8 +34,6 @@ const FILL: Concurrency = Concurrency { connections: 20, streams: 50 };
 const FILL_V2: Concurrency = Concurrency { connections: 200, streams: 1 };
 /// The v2 API is off by default in etcd 3.4 and 3.5.
 pub(crate) const ENABLE_V2: [&str; 1] = ["--enable-v2"];
-/// Timeout for counting the preloaded keys.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Idle time before memory is measured, so that the server can finish background work.
 const MEMORY_SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -125,7 +120,8 @@ fn samples(
     let endpoints =
         if options.target_leader { vec![cluster.leader()?] } else { cluster.endpoints().to_vec() };
     if !options.modes.iter().all(|mode| mode.is_v2()) {
-        fill(options, &endpoints)?;
+        write_all(options, &endpoints, RequestMode::Put, FILL)?;
+        cluster.expect_keys(0, options.key_space)?;
     }
     if has_v2 {
         write_all(options, &endpoints, RequestMode::V2Set, FILL_V2)?;
@@ -251,26 +247,4 @@ fn write_all(
         return Ok(());
     }
     Err(Error::Server(format!("not all keys were written: {report}")))
-}
-
-/// Preloads every key and verifies the key count.
-fn fill(options: &CompareOptions, endpoints: &[SocketAddr]) -> Result<(), Error> {
-    write_all(options, endpoints, RequestMode::Put, FILL)?;
-    let (start, mut end) = (KEY_PREFIX.as_bytes().to_vec(), KEY_PREFIX.as_bytes().to_vec());
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    let all = RangeRequest {
-        key: start.into(),
-        range_end: end.into(),
-        count_only: true,
-        ..Default::default()
-    };
-    let path = RequestMode::RangeLinearizable.path();
-    let found: RangeResponse = call(endpoints[0], path, &all, COUNT_TIMEOUT)?;
-    if u64::try_from(found.count) != Ok(options.key_space) {
-        let reason = format!("found {} keys after writing {}", found.count, options.key_space);
-        return Err(Error::Server(reason));
-    }
-    Ok(())
 }

@@ -1,13 +1,14 @@
-//! Maintenance operations on the first member of a benchmark's cluster.
+//! Checks and maintenance operations on a benchmark's cluster.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse};
+use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse, RangeRequest, RangeResponse};
 
 use super::BenchCluster;
 use crate::call::call_with;
+use crate::workload::{KEY_END, KEY_PREFIX, RequestMode};
 use crate::{Error, process};
 
 /// Timeout for an operation that may process many gigabytes.
@@ -27,15 +28,34 @@ impl BenchCluster {
         call_with::<CompactionResponse>(self.access(), endpoint, path, &request, TIMEOUT).map(drop)
     }
 
-    /// Saves a snapshot to the member's disk, replacing the previous one, and returns its size.
-    pub(crate) fn save_snapshot(&self, etcdctl: &Path) -> Result<u64, Error> {
-        let file = self.scratch_path("snapshot.db");
-        let mut command = Command::new(etcdctl);
+    /// Fails unless member `index` has `expected` of the load generator's keys.
+    pub(crate) fn expect_keys(&self, index: usize, expected: u64) -> Result<(), Error> {
+        let (key, range_end) = (KEY_PREFIX.into(), KEY_END.into());
+        let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+        let path = RequestMode::RangeLinearizable.path();
+        let endpoint = self.endpoints()[index];
+        let found: RangeResponse = call_with(self.access(), endpoint, path, &request, TIMEOUT)?;
+        if u64::try_from(found.count) == Ok(expected) {
+            return Ok(());
+        }
+        Err(Error::Server(format!("found {} keys, expected {expected}", found.count)))
+    }
+
+    /// Returns a command that runs the `etcdctl` at `program` against the first member.
+    pub(crate) fn etcdctl(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
         command.arg(format!("--endpoints={}", self.client_urls()[0]));
         command.arg(format!("--command-timeout={}s", TIMEOUT.as_secs()));
         if let Some(certificates) = self.certificates() {
             command.args(certificates.flags("cacert", "cert", "key"));
         }
+        command
+    }
+
+    /// Saves a snapshot to the member's disk, replacing the previous one, and returns its size.
+    pub(crate) fn save_snapshot(&self, etcdctl: &Path) -> Result<u64, Error> {
+        let file = self.scratch_path("snapshot.db");
+        let mut command = self.etcdctl(etcdctl);
         command.args(["snapshot", "save"]).arg(&file);
 
         let failed = |cause| Error::io(format!("{} snapshot save", etcdctl.display()), cause);

@@ -1,6 +1,5 @@
 //! The stage with the features that etcd lacks: continuous backups, the export and the trial.
 
-use super::data::expect_keys;
 use super::meter::Effect;
 use super::requests::{Route, THOUSAND};
 use super::stage::StageRun;
@@ -29,7 +28,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.offline("etcdutl restore", command.arg(&url).args(cluster.restore_flags(0)))?;
     cluster.restart(0)?;
     cluster.wait_until_caught_up()?;
-    expect_keys(&cluster, 0, run.keys)?;
+    cluster.expect_keys(0, run.keys)?;
     cluster.terminate(0)?;
 
     let exported = cluster.scratch_path("exported");
@@ -39,7 +38,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
 
     // etcd checks the export.
     cluster.take_over(0, &run.options.reference.join("etcd"), &exported)?;
-    expect_keys(&cluster, 0, run.keys)?;
+    cluster.expect_keys(0, run.keys)?;
     drop(cluster);
     trial(run)
 }

@@ -1,22 +1,17 @@
 //! The seeded keys and values of the suite, and the clusters that hold them.
 
-use std::time::Duration;
-
 use fastrand::Rng;
-use quoin_api::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::meter::settle;
-use super::stage::{StageRun, expect};
-use crate::call::call_with;
+use super::stage::StageRun;
 use crate::compare::BenchCluster;
-use crate::workload::{KEY_END, KEY_PREFIX, RequestMode, key_name};
+use crate::workload::key_name;
 use crate::{Error, bulk};
 
 /// The size of the values that requests write, and the mean size of those in a store.
 pub(super) const VALUE_BYTES: usize = 256;
 /// The size of the smallest value in a store.
 pub(super) const VALUE_BYTES_MIN: usize = VALUE_BYTES / 4;
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A key and its value.
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
@@ -53,20 +48,6 @@ impl StageRun<'_> {
         settle();
         Ok(pairs)
     }
-}
-
-/// Fails unless member `index` has `expected` keys of [`StageRun::pairs`].
-pub(super) fn expect_keys(
-    cluster: &BenchCluster,
-    index: usize,
-    expected: u64,
-) -> Result<(), Error> {
-    let (key, range_end) = (KEY_PREFIX.into(), KEY_END.into());
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    let path = RequestMode::RangeLinearizable.path();
-    let endpoint = cluster.endpoints()[index];
-    let found: RangeResponse = call_with(cluster.access(), endpoint, path, &request, READ_TIMEOUT)?;
-    expect("number of keys", found.count.unsigned_abs(), expected)
 }
 
 /// Returns how often `pattern` occurs in `text`.

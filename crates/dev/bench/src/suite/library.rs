@@ -78,7 +78,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     settle();
     let revoke = async { Ok(lease.end().await?) };
     caller.time(run, "revoke a lease's keys", some.len() as u64, Effect::Writes, revoke)?;
-    super::data::expect_keys(&cluster, 0, run.keys - some.len() as u64)
+    cluster.expect_keys(0, run.keys - some.len() as u64)
 }
 
 async fn scan(client: &Client, pairs: &[Pair]) -> Result<(), Error> {

@@ -2,13 +2,17 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use super::data::{VALUE_BYTES, VALUE_BYTES_MIN, expect_keys, occurrences};
+use quoin_api::etcdserverpb::{PutRequest, PutResponse};
+
+use super::data::{VALUE_BYTES, VALUE_BYTES_MIN, occurrences};
 use super::meter::{Effect, settle};
 use super::stage::{StageRun, expect};
 use super::tools::etcdctl;
 use crate::access::ClientSecurity;
+use crate::call::call;
 use crate::compare::{BenchCluster, Concurrency, ENABLE_V2, ServerProcess, free_ports};
 use crate::load::{self, LoadOptions, StopAfter};
 use crate::watch::{self, WatchLoadOptions};
@@ -24,6 +28,8 @@ const PAGE_KEYS: u32 = 500;
 const LARGE_VALUE_BYTES: usize = 10_000;
 const WATCHERS: WatchLoadOptions =
     WatchLoadOptions { streams: 10, watchers: 10, from_revision: 0, drain: Duration::from_secs(2) };
+const WRITER_INTERVAL: Duration = Duration::from_millis(20);
+const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
 const ROOT: &str = "root:password";
 
 /// The way from the load generator to a cluster.
@@ -50,7 +56,7 @@ pub(super) fn grpc(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.time("gRPC: import in transactions", run.keys, Effect::Writes, &route.servers, |_| {
         bulk::write(&cluster.target(), pairs.into_iter())
     })?;
-    expect_keys(&cluster, 0, run.keys)?;
+    cluster.expect_keys(0, run.keys)?;
 
     let page = RequestMode::Page { limit: PAGE_KEYS, serializable: false };
     run.send("gRPC: get, 1 client", &route, run.load(GET, ONE, 40))?;
@@ -96,17 +102,30 @@ pub(super) fn cluster(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.send("3 members: put, 1,000 clients", &route, run.load(RequestMode::Put, THOUSAND, 20))?;
 
     cluster.readmit(2, cluster.endpoints()[0])?;
-    run.time(
-        "3 members: a new one joins",
-        run.keys,
-        Effect::Writes,
-        &cluster.pids()[..2],
-        |meter| {
-            meter.add_server(cluster.restart(2)?);
-            cluster.wait_until_caught_up()
-        },
-    )?;
-    expect_keys(&cluster, 2, run.keys)
+    let servers = cluster.pids()[..2].to_vec();
+    run.time("3 members: a new one joins", run.keys, Effect::Writes, &servers, |meter| {
+        meter.add_server(cluster.restart(2)?);
+        catch_up_beside_writer(&mut cluster)
+    })?;
+    cluster.expect_keys(2, run.keys)
+}
+
+/// Waits until every member serves, while a client writes. In an idle cluster, an etcd 3.7 that has
+/// received a snapshot rejects its own first proposal forever.
+fn catch_up_beside_writer(cluster: &mut BenchCluster) -> Result<(), Error> {
+    let endpoint = cluster.endpoints()[0];
+    let (stop, stopped) = mpsc::channel::<()>();
+    let writer = std::thread::spawn(move || {
+        let request = PutRequest { key: "writer".into(), ..PutRequest::default() };
+        while stopped.recv_timeout(WRITER_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            call::<PutResponse>(endpoint, RequestMode::Put.path(), &request, WRITER_TIMEOUT)?;
+        }
+        Ok(())
+    });
+
+    let caught_up = cluster.wait_until_caught_up();
+    drop(stop);
+    caught_up.and(writer.join().expect("the writer does not panic"))
 }
 
 /// Times requests through the two proxies.

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::data::{expect_keys, occurrences};
+use super::data::occurrences;
 use super::meter::Effect;
 use super::stage::{StageRun, expect};
 use crate::Error;
@@ -36,6 +36,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.fill(&cluster)?;
 
     read_all(run, &cluster)?;
+    let hash = hash_online(run, &cluster)?;
     let snapshot = cluster.scratch_path("snapshot.db");
     save(run, &cluster, &snapshot)?;
     for (line, text) in SHORT_COMMANDS {
@@ -48,8 +49,8 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     cluster.terminate(0)?;
     restore(run, &mut cluster, &snapshot)?;
 
-    let hash = run.offline("etcdutl hashkv", etcdutl(run, "hashkv").arg(&snapshot))?;
-    expect("number of fields", occurrences(&hash, ", "), 2)?;
+    let offline = run.offline("etcdutl hashkv", etcdutl(run, "hashkv").arg(&snapshot))?;
+    expect("hash of the snapshot", field(&offline, 0), hash)?;
     shrink(run, &cluster)
 }
 
@@ -61,10 +62,22 @@ fn read_all(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error>
             run.time(&name, run.keys, Effect::None, &cluster.pids(), |it| it.tool(&mut command))?;
         expect("number of keys", occurrences(&output, text), run.keys)?;
     }
+    Ok(())
+}
 
+/// Returns the member's hash of all keys.
+fn hash_online(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<String, Error> {
     let mut command = etcdctl(run, cluster, "endpoint hashkv");
     let name = "etcdctl endpoint hashkv";
-    run.time(name, run.keys, Effect::None, &cluster.pids(), |it| it.tool(&mut command)).map(drop)
+    let line =
+        run.time(name, run.keys, Effect::None, &cluster.pids(), |it| it.tool(&mut command))?;
+    let hash = field(&line, 1);
+    expect("form of the hash", hash.parse::<u32>().is_ok(), true).map(|()| hash)
+}
+
+/// Returns field number `index` of a line in the format `simple`.
+fn field(line: &[u8], index: usize) -> String {
+    String::from_utf8_lossy(line).split(", ").nth(index).unwrap_or_default().to_owned()
 }
 
 fn save(run: &mut StageRun<'_>, cluster: &BenchCluster, snapshot: &Path) -> Result<(), Error> {
@@ -99,14 +112,14 @@ fn start(run: &mut StageRun<'_>, name: &str, cluster: &mut BenchCluster) -> Resu
         meter.add_server(cluster.restart(0)?);
         cluster.wait_until_caught_up()
     })?;
-    expect_keys(cluster, 0, run.keys)
+    cluster.expect_keys(0, run.keys)
 }
 
 /// Deletes the first half of the keys, and frees their space.
 fn shrink(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error> {
     let half = run.keys / 2;
     let steps = [
-        ("del", format!("{KEY_PREFIX} {}", crate::workload::key_name(half))),
+        ("del", format!("--range {KEY_PREFIX} {}", crate::workload::key_name(half))),
         ("compaction", format!("--physical {}", cluster.revision()? + 1)),
         ("defrag", String::new()),
     ];
@@ -115,18 +128,14 @@ fn shrink(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error> {
         run.time(&format!("etcdctl {verb}"), half, Effect::Writes, &cluster.pids(), |meter| {
             meter.tool(&mut command)
         })?;
-        expect_keys(cluster, 0, run.keys - half)?;
+        cluster.expect_keys(0, run.keys - half)?;
     }
     Ok(())
 }
 
 /// Returns the `etcdctl` command with the words of `line`, for the first member.
 pub(super) fn etcdctl(run: &StageRun<'_>, cluster: &BenchCluster, line: &str) -> Command {
-    let mut command = Command::new(run.program("etcdctl"));
-    command.arg(format!("--endpoints={}", cluster.client_urls()[0])).arg("--command-timeout=5m");
-    if let Some(certificates) = cluster.certificates() {
-        command.args(certificates.flags("cacert", "cert", "key"));
-    }
+    let mut command = cluster.etcdctl(&run.program("etcdctl"));
     command.args(line.split_whitespace());
     command
 }
