@@ -148,7 +148,7 @@ impl<F: PageFile> Transaction<'_, F> {
         bytes_max: u64,
     ) -> Result<Option<usize>, F::Error> {
         let tree = self.index.tree_of(bucket);
-        self.replace_leaves(tree, first, &mut rows.map(leaf_element), bytes_max)
+        self.replace_leaves(tree, first, &mut leaf_elements(rows), bytes_max)
     }
 
     /// Updates the leaves of `bucket` around the `changed` keys. All other rows must be unchanged.
@@ -179,7 +179,7 @@ impl<F: PageFile> Transaction<'_, F> {
             let PageIndex { trees, space, .. } = &mut *self.index;
             let builder = level::LevelBuilder::new(PageKind::Leaf, &mut self.output, space);
             let old = &trees[tree][0][run.clone()];
-            let (_, built) = builder.rebuild(old, &mut rows.map(leaf_element), u64::MAX)?;
+            let (_, built) = builder.rebuild(old, &mut leaf_elements(rows), u64::MAX)?;
             self.splice(tree, 0, run.clone(), built);
         }
         self.update_all_branches(tree, first.start..self.leaves(bucket) - untouched)
@@ -314,8 +314,8 @@ impl<F> std::fmt::Debug for Transaction<'_, F> {
     }
 }
 
-/// Returns the positions of the `leaves` that `keys` belong to, as ascending runs that do not touch.
-/// Each run includes one more leaf, with which a shrunken one can merge.
+/// Returns the positions of the `leaves` that `keys` belong to, as ascending runs that do not
+/// touch. Each run includes one more leaf, with which a shrunken one can merge.
 fn runs_around(
     leaves: &[KnownPage],
     keys: impl Iterator<Item = impl AsRef<[u8]>>,
@@ -400,8 +400,13 @@ impl Extent for UpdateValue {
     }
 }
 
-fn leaf_element((key, value): (Bytes, UpdateValue)) -> Element<UpdateValue> {
-    Element { key: UpdateValue::Bytes(key), payload: ElementPayload::Value(value) }
+fn leaf_elements(
+    rows: impl Iterator<Item = (Bytes, UpdateValue)>,
+) -> impl Iterator<Item = Element<UpdateValue>> {
+    rows.map(|(key, value)| Element {
+        key: UpdateValue::Bytes(key),
+        payload: ElementPayload::Value(value),
+    })
 }
 
 fn key_of(element: &Element<UpdateValue>) -> &Bytes {

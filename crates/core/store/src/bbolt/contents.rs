@@ -1,8 +1,8 @@
 //! Keeps a database file in step with the store, at a cost in proportion to the changes.
 //!
 //! New records extend the `key` bucket. After a compaction, a *sweep* passes over that bucket and
-//! drops the compacted records, a few megabytes per update. Of the leases and the v2 nodes, only the
-//! changed ones are visited. The other buckets are compared with the view.
+//! drops the compacted records, a few megabytes per update. Of the leases and the v2 nodes, only
+//! the changed ones are visited. The other buckets are compared with the view.
 //!
 //! Invariant: the file has every record since its last finished compaction, except that a sweep has
 //! dropped the oldest compacted ones. etcd's own file is like that while it compacts.

@@ -29,7 +29,7 @@ pub(super) const V2_NODES: &str = "quoinV2Nodes";
 /// The first byte of version 3. No protobuf message starts with it.
 pub(super) const CONTINUED: u8 = 0;
 /// A path can be longer than a key. Nodes share a row if this much of their paths is equal.
-const NODE_KEY_BYTES: usize = 512;
+const NODE_KEY_BYTES: usize = quoin_bbolt::KEY_BYTES_MAX - 1;
 
 /// The v2 store without its events and statistics.
 #[derive(Message)]

@@ -68,7 +68,6 @@ fn change(store: &mut Store, random: &mut fastrand::Rng) {
         5 => request.lease_revoke = Some(LeaseRevokeRequest { id: random.i64(-9..9) }),
         6 => request.auth_role_add = Some(AuthRoleAddRequest { name: random.u8(..).to_string() }),
         7 => {
-            // The long paths share a row.
             let name = "n".repeat(random.usize(..2) * 600);
             return set_v2(store, format!("/1/{name}{}", random.u8(..20)), random.usize(..900));
         }
@@ -160,7 +159,9 @@ fn database_follows_many_leases_and_v2_nodes() {
     for second in 0..100 {
         for _ in 0..random.u32(1..16).pow(2) {
             let id = random.i64(-1500..1500);
-            let path = format!("/1/{}/{}{id}", id % 20, "n".repeat(random.usize(..20) / 19 * 600));
+            // The long paths of a directory share a row.
+            let name = if random.u8(..100) == 0 { "n".repeat(40_000) } else { String::new() };
+            let path = format!("/1/{}/{name}{id}", id % 20);
             let delete = |path: String| {
                 let method = "DELETE".to_owned();
                 Some(Request { method, path: path.into(), recursive: true, ..Default::default() })
@@ -199,8 +200,10 @@ fn key_that_was_deleted_and_compacted_between_two_updates_stays_deleted() {
 #[test]
 fn small_change_writes_few_pages_and_none_writes_nothing() {
     let mut store = large_store();
+    let directory = "d".repeat(600);
     for number in 0..2000 {
         set_v2(&mut store, format!("/1/{number}"), 100);
+        set_v2(&mut store, format!("/1/{directory}/{number}"), 100);
         let lease_grant = Some(LeaseGrantRequest { id: number + 1, ttl: 60 });
         apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
     }
@@ -209,8 +212,11 @@ fn small_change_writes_few_pages_and_none_writes_nothing() {
 
     put(&mut store, 1, 1);
     assert!(written_pages(&mut db, &store) <= 8);
-    set_v2(&mut store, "/1/1000".to_owned(), 100);
-    assert!(written_pages(&mut db, &store) <= 8);
+    for path in ["/1/1000".to_owned(), format!("/1/{directory}/1000")] {
+        set_v2(&mut store, path, 100);
+        let pages = written_pages(&mut db, &store);
+        assert!(pages <= 16, "{pages}");
+    }
 
     let before = content(&db);
     assert_eq!(update_at(&mut db, &store, 10 * MINUTE_MS), Updated::Nothing);
