@@ -214,13 +214,20 @@ impl BenchCluster {
 
         let deadline = Instant::now() + ADMIN_TIMEOUT;
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-        while waitid(WaitId::Pid(pid), options).map_err(failed)?.is_none() {
-            if Instant::now() > deadline {
-                return Err(Error::Server(format!("m{index} does not stop")));
+        while Instant::now() < deadline {
+            let Some(status) = waitid(WaitId::Pid(pid), options).map_err(failed)? else {
+                std::thread::sleep(PROBE_INTERVAL);
+                continue;
+            };
+
+            // etcd raises the signal again once it has stopped.
+            let is_raised = status.terminating_signal() == Some(Signal::TERM.as_raw());
+            if is_raised || status.exit_status() == Some(0) {
+                return Ok(());
             }
-            std::thread::sleep(PROBE_INTERVAL);
+            return Err(Error::Server(format!("m{index} failed to stop: {status:?}")));
         }
-        Ok(())
+        Err(Error::Server(format!("m{index} does not stop")))
     }
 
     /// Kills member `index`, and deletes its data.

@@ -4,7 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{CompactionRequest, CompactionResponse, RangeRequest, RangeResponse};
+use quoin_api::etcdserverpb::{
+    CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, RangeRequest,
+    RangeResponse,
+};
 
 use super::BenchCluster;
 use crate::call::call_with;
@@ -39,6 +42,14 @@ impl BenchCluster {
             return Ok(());
         }
         Err(Error::Server(format!("found {} keys, expected {expected}", found.count)))
+    }
+
+    /// Returns the hash of the history of member `index`, up to `revision`.
+    pub(crate) fn hash(&self, index: usize, revision: i64) -> Result<u32, Error> {
+        let request = HashKvRequest { revision };
+        let path = "/etcdserverpb.Maintenance/HashKV";
+        let endpoint = self.endpoints()[index];
+        Ok(call_with::<HashKvResponse>(self.access(), endpoint, path, &request, TIMEOUT)?.hash)
     }
 
     /// Returns a command that runs the `etcdctl` at `program` against the first member.

@@ -1,5 +1,6 @@
 //! The stage with the features that etcd lacks: continuous backups, the export and the trial.
 
+use super::data::Fingerprint;
 use super::meter::Effect;
 use super::requests::{Route, THOUSAND};
 use super::stage::StageRun;
@@ -17,6 +18,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
 
     let load = run.load(RequestMode::Put, THOUSAND, 10);
     run.send("with a backup: put, 1,000 clients", &Route::to(&cluster), load)?;
+    let fingerprint = Fingerprint::of(&cluster)?;
     cluster.terminate(0)?;
 
     let mut command = etcdutl(run, "backup verify --from");
@@ -24,11 +26,11 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.offline("etcdutl backup verify", &mut command)?;
 
     cluster.wipe(0)?;
-    let mut command = etcdutl(run, "restore --from");
+    let mut command = etcdutl(run, "restore --bump-revision 0 --from");
     run.offline("etcdutl restore", command.arg(&url).args(cluster.restore_flags(0)))?;
     cluster.restart(0)?;
     cluster.wait_until_caught_up()?;
-    cluster.expect_keys(0, run.keys)?;
+    fingerprint.check(&cluster, 0)?;
     cluster.terminate(0)?;
 
     let exported = cluster.scratch_path("exported");
@@ -38,7 +40,7 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
 
     // etcd checks the export.
     cluster.take_over(0, &run.options.reference.join("etcd"), &exported)?;
-    cluster.expect_keys(0, run.keys)?;
+    fingerprint.check(&cluster, 0)?;
     drop(cluster);
     trial(run)
 }

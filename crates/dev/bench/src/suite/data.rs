@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use super::meter::settle;
-use super::stage::StageRun;
+use super::stage::{StageRun, expect};
 use crate::compare::BenchCluster;
 use crate::workload::key_name;
 use crate::{Error, bulk};
@@ -11,7 +11,7 @@ use crate::{Error, bulk};
 /// The size of the values that requests write, and the mean size of those in a store.
 pub(super) const VALUE_BYTES: usize = 256;
 /// The size of the smallest value in a store.
-pub(super) const VALUE_BYTES_MIN: usize = VALUE_BYTES / 4;
+const VALUE_BYTES_MIN: usize = VALUE_BYTES / 4;
 
 /// A key and its value.
 pub(super) type Pair = (Vec<u8>, Vec<u8>);
@@ -48,6 +48,32 @@ impl StageRun<'_> {
         settle();
         Ok(pairs)
     }
+}
+
+/// Identifies the keys and values of a cluster, so that a copy can be checked.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fingerprint {
+    pub(super) revision: i64,
+    pub(super) hash: u32,
+}
+
+impl Fingerprint {
+    pub(super) fn of(cluster: &BenchCluster) -> Result<Self, Error> {
+        let revision = cluster.revision()?;
+        Ok(Self { revision, hash: cluster.hash(0, revision)? })
+    }
+
+    /// Fails unless member `index` has this data, possibly followed by newer writes.
+    pub(super) fn check(self, cluster: &BenchCluster, index: usize) -> Result<(), Error> {
+        expect("hash", cluster.hash(index, self.revision)?, self.hash)
+    }
+}
+
+/// Returns a lower bound for the total size of `count` random values.
+pub(super) fn least_bytes(count: u64) -> u64 {
+    // This is over four standard deviations.
+    let margin = 2 * VALUE_BYTES as u64 * count.isqrt();
+    (count * VALUE_BYTES as u64).saturating_sub(margin).max(count * VALUE_BYTES_MIN as u64)
 }
 
 /// Returns how often `pattern` occurs in `text`.

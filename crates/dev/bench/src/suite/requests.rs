@@ -5,9 +5,9 @@ use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use quoin_api::etcdserverpb::{PutRequest, PutResponse};
+use quoin_api::etcdserverpb::{LeaseLeasesResponse, PutRequest, PutResponse};
 
-use super::data::{VALUE_BYTES, VALUE_BYTES_MIN, occurrences};
+use super::data::{Fingerprint, VALUE_BYTES, least_bytes, occurrences};
 use super::meter::{Effect, settle};
 use super::stage::{StageRun, expect};
 use super::tools::etcdctl;
@@ -29,7 +29,7 @@ const LARGE_VALUE_BYTES: usize = 10_000;
 const WATCHERS: WatchLoadOptions =
     WatchLoadOptions { streams: 10, watchers: 10, from_revision: 0, drain: Duration::from_secs(2) };
 const WRITER_INTERVAL: Duration = Duration::from_millis(20);
-const WRITER_TIMEOUT: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const ROOT: &str = "root:password";
 
 /// The way from the load generator to a cluster.
@@ -59,9 +59,11 @@ pub(super) fn grpc(run: &mut StageRun<'_>) -> Result<(), Error> {
     cluster.expect_keys(0, run.keys)?;
 
     let page = RequestMode::Page { limit: PAGE_KEYS, serializable: false };
+    let full_pages = KeySequence::random(run.seed, run.keys.saturating_sub(PAGE_KEYS.into()) + 1);
+    let pages = LoadOptions { keys: full_pages, ..run.load(page, ONE, 4000) };
     run.send("gRPC: get, 1 client", &route, run.load(GET, ONE, 40))?;
     run.send("gRPC: get, 1,000 clients", &route, run.load(GET, THOUSAND, 10))?;
-    run.send("gRPC: page of 500 keys", &route, run.load(page, ONE, 4000))?;
+    run.send("gRPC: page of 500 keys", &route, pages)?;
     run.send("gRPC: put, 1 client", &route, run.load(RequestMode::Put, ONE, 100))?;
     run.send("gRPC: put, 1,000 clients", &route, run.load(RequestMode::Put, THOUSAND, 10))?;
     run.send("gRPC: txn, 1,000 clients", &route, run.load(RequestMode::Txn, THOUSAND, 10))?;
@@ -72,6 +74,9 @@ pub(super) fn grpc(run: &mut StageRun<'_>) -> Result<(), Error> {
         let load = LoadOptions { keys: KeySequence::sequential(), ..run.load(mode, THOUSAND, 10) };
         run.send(&format!("gRPC: lease {name}, 1,000 clients"), &route, load)?;
     }
+    let path = "/etcdserverpb.Lease/LeaseLeases";
+    let listed: LeaseLeasesResponse = call(route.endpoints[0], path, &(), CALL_TIMEOUT)?;
+    expect("number of leases", listed.leases.len() as u64, run.share(10))?;
 
     let load = run.load(RequestMode::Put, HUNDRED, 20);
     let load = LoadOptions { value_size: LARGE_VALUE_BYTES, ..load };
@@ -82,7 +87,7 @@ fn watched_puts(run: &mut StageRun<'_>, route: &Route<'_>) -> Result<(), Error> 
     let endpoints = route.endpoints.clone();
     let load = LoadOptions { endpoints, ..run.load(RequestMode::Put, HUNDRED, 20) };
     let events = run.share(20) * (WATCHERS.streams * WATCHERS.watchers) as u64;
-    run.time("gRPC: event, 100 watchers", events, Effect::None, &route.servers, |meter| {
+    run.time("gRPC: event, 100 watchers", events, Effect::Writes, &route.servers, |meter| {
         let report = watch::run(&WATCHERS, &load)?;
         meter.wall = Some(report.elapsed);
         expect("number of events", report.events, events)
@@ -101,13 +106,14 @@ pub(super) fn cluster(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.send("3 members: put, 1 client", &route, run.load(RequestMode::Put, ONE, 100))?;
     run.send("3 members: put, 1,000 clients", &route, run.load(RequestMode::Put, THOUSAND, 20))?;
 
+    let fingerprint = Fingerprint::of(&cluster)?;
     cluster.readmit(2, cluster.endpoints()[0])?;
     let servers = cluster.pids()[..2].to_vec();
     run.time("3 members: a new one joins", run.keys, Effect::Writes, &servers, |meter| {
         meter.add_server(cluster.restart(2)?);
         catch_up_beside_writer(&mut cluster)
     })?;
-    cluster.expect_keys(2, run.keys)
+    fingerprint.check(&cluster, 2)
 }
 
 /// Waits until every member serves, while a client writes. In an idle cluster, an etcd 3.7 that has
@@ -118,7 +124,7 @@ fn catch_up_beside_writer(cluster: &mut BenchCluster) -> Result<(), Error> {
     let writer = std::thread::spawn(move || {
         let request = PutRequest { key: "writer".into(), ..PutRequest::default() };
         while stopped.recv_timeout(WRITER_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            call::<PutResponse>(endpoint, RequestMode::Put.path(), &request, WRITER_TIMEOUT)?;
+            call::<PutResponse>(endpoint, RequestMode::Put.path(), &request, CALL_TIMEOUT)?;
         }
         Ok(())
     });
@@ -215,7 +221,7 @@ pub(super) fn v2(run: &mut StageRun<'_>) -> Result<(), Error> {
     for line in [format!("set {} value", key_name(0)), format!("get {}", key_name(0))] {
         let mut command = v2_etcdctl(run, &cluster);
         let name = format!("v2: etcdctl {}", &line[..3]);
-        run.repeat(&name, &route.servers, command.args(line.split(' ')), "value")?;
+        run.repeat(&name, &route.servers, command.args(line.split(' ')), |it| it == "value\n")?;
     }
     Ok(())
 }
@@ -243,8 +249,8 @@ impl StageRun<'_> {
         }
     }
 
-    /// Times `load`, without opening its connections. Checks that each read has returned a value,
-    /// and that each put has added a revision.
+    /// Times `load`, without opening its connections. Checks the size of what the reads have
+    /// returned, and that each put has added a revision.
     pub(super) fn send(
         &mut self,
         name: &str,
@@ -253,9 +259,12 @@ impl StageRun<'_> {
     ) -> Result<(), Error> {
         let StopAfter::Requests(count) = load.stop_after else { unreachable!("work is fixed") };
         let is_put = matches!(load.mode, RequestMode::Put | RequestMode::Txn);
-        let is_read =
-            matches!(load.mode, GET | RequestMode::Page { .. } | RequestMode::V2Get { .. });
-        let effect = if is_read { Effect::None } else { Effect::Writes };
+        let values_each = match load.mode {
+            GET | RequestMode::V2Get { .. } => 1,
+            RequestMode::Page { limit, .. } => self.keys.min(limit.into()),
+            _ => 0,
+        };
+        let effect = if values_each > 0 { Effect::None } else { Effect::Writes };
         let (endpoints, access) = (route.endpoints.clone(), route.access.clone());
         let load = LoadOptions { endpoints, access, ..load };
 
@@ -266,7 +275,7 @@ impl StageRun<'_> {
             Ok(report)
         })?;
 
-        let has_values = !is_read || report.response_bytes >= count * VALUE_BYTES_MIN as u64;
+        let has_values = report.response_bytes >= least_bytes(count * values_each);
         if report.succeeded() != count || !has_values {
             return Err(Error::Server(format!("{name}: {report}")));
         }

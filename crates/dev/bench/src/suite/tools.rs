@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::data::occurrences;
+use super::data::{Fingerprint, least_bytes, occurrences};
 use super::meter::Effect;
 use super::stage::{StageRun, expect};
 use crate::Error;
@@ -18,13 +18,15 @@ const FORMATS: [(&str, &str); 5] = [
     ("-w protobuf", KEY_PREFIX),
     ("--hex", r"\x62\x65\x6e\x63\x68\x2f"),
 ];
-/// Short commands, each with a text in its output.
-const SHORT_COMMANDS: [(&str, &str); 4] = [
-    ("put key value", "OK"),
-    ("get key", "value"),
-    ("member list -w table", "started"),
-    ("endpoint status -w table", "true"),
+/// Short commands, each with a check of its output.
+const SHORT_COMMANDS: [(&str, OutputCheck); 4] = [
+    ("put key value", |output| output == "OK\n"),
+    ("get key", |output| output == "key\nvalue\n"),
+    ("member list -w table", |output| output.contains(" started ")),
+    ("endpoint status -w table", |output| output.contains(" true ")),
 ];
+
+type OutputCheck = fn(&str) -> bool;
 
 pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     let (etcd, directory) = (run.program("etcd"), &run.options.directory);
@@ -36,22 +38,26 @@ pub(super) fn run(run: &mut StageRun<'_>) -> Result<(), Error> {
     run.fill(&cluster)?;
 
     read_all(run, &cluster)?;
-    let hash = hash_online(run, &cluster)?;
+    let saved = Fingerprint::of(&cluster)?;
+    hash_online(run, &cluster, saved)?;
     let snapshot = cluster.scratch_path("snapshot.db");
     save(run, &cluster, &snapshot)?;
-    for (line, text) in SHORT_COMMANDS {
+    for (line, check) in SHORT_COMMANDS {
         let mut command = etcdctl(run, &cluster, line);
-        run.repeat(&format!("etcdctl {line}"), &cluster.pids(), &mut command, text)?;
+        run.repeat(&format!("etcdctl {line}"), &cluster.pids(), &mut command, check)?;
     }
 
     run.time("stop", run.keys, Effect::None, &cluster.pids(), |_| cluster.terminate(0))?;
     start(run, "start: after a stop", &mut cluster)?;
+    saved.check(&cluster, 0)?;
     cluster.terminate(0)?;
     restore(run, &mut cluster, &snapshot)?;
+    saved.check(&cluster, 0)?;
 
     let offline = run.offline("etcdutl hashkv", etcdutl(run, "hashkv").arg(&snapshot))?;
-    expect("hash of the snapshot", field(&offline, 0), hash)?;
-    shrink(run, &cluster)
+    expect("hash of the snapshot", field(&offline, 0), saved.hash.to_string())?;
+    shrink(run, &cluster)?;
+    expect("access to a compacted revision", saved.check(&cluster, 0).is_ok(), false)
 }
 
 fn read_all(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error> {
@@ -61,18 +67,21 @@ fn read_all(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error>
         let output =
             run.time(&name, run.keys, Effect::None, &cluster.pids(), |it| it.tool(&mut command))?;
         expect("number of keys", occurrences(&output, text), run.keys)?;
+        expect("presence of the values", output.len() as u64 >= least_bytes(run.keys), true)?;
     }
     Ok(())
 }
 
-/// Returns the member's hash of all keys.
-fn hash_online(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<String, Error> {
+fn hash_online(
+    run: &mut StageRun<'_>,
+    cluster: &BenchCluster,
+    expected: Fingerprint,
+) -> Result<(), Error> {
     let mut command = etcdctl(run, cluster, "endpoint hashkv");
     let name = "etcdctl endpoint hashkv";
     let line =
         run.time(name, run.keys, Effect::None, &cluster.pids(), |it| it.tool(&mut command))?;
-    let hash = field(&line, 1);
-    expect("form of the hash", hash.parse::<u32>().is_ok(), true).map(|()| hash)
+    expect("hash", field(&line, 1), expected.hash.to_string())
 }
 
 /// Returns field number `index` of a line in the format `simple`.
@@ -118,16 +127,19 @@ fn start(run: &mut StageRun<'_>, name: &str, cluster: &mut BenchCluster) -> Resu
 /// Deletes the first half of the keys, and frees their space.
 fn shrink(run: &mut StageRun<'_>, cluster: &BenchCluster) -> Result<(), Error> {
     let half = run.keys / 2;
+    let end = crate::workload::key_name(half);
+    let revision = cluster.revision()? + 1;
     let steps = [
-        ("del", format!("--range {KEY_PREFIX} {}", crate::workload::key_name(half))),
-        ("compaction", format!("--physical {}", cluster.revision()? + 1)),
-        ("defrag", String::new()),
+        ("del", format!("--range {KEY_PREFIX} {end}"), format!("{half}\n")),
+        ("compaction", format!("--physical {revision}"), format!("compacted revision {revision}")),
+        ("defrag", String::new(), "Finished defragmenting".to_owned()),
     ];
-    for (verb, arguments) in steps {
+    for (verb, arguments, text) in steps {
         let mut command = etcdctl(run, cluster, &format!("{verb} {arguments}"));
-        run.time(&format!("etcdctl {verb}"), half, Effect::Writes, &cluster.pids(), |meter| {
-            meter.tool(&mut command)
-        })?;
+        let name = format!("etcdctl {verb}");
+        let output =
+            run.time(&name, half, Effect::Writes, &cluster.pids(), |it| it.tool(&mut command))?;
+        expect(&format!("output of {name}"), output.starts_with(text.as_bytes()), true)?;
         cluster.expect_keys(0, run.keys - half)?;
     }
     Ok(())
@@ -153,18 +165,20 @@ impl StageRun<'_> {
         self.time(name, self.keys, Effect::None, &[], |meter| meter.tool(command))
     }
 
-    /// Times several runs of a short command, each of which must print `text`.
+    /// Times several runs of a short command, whose output must pass `check`.
     pub(super) fn repeat(
         &mut self,
         name: &str,
         servers: &[u32],
         command: &mut Command,
-        text: &str,
+        check: OutputCheck,
     ) -> Result<(), Error> {
         let count = self.share(4000);
         self.time(name, count, Effect::None, servers, |meter| {
             (0..count).try_for_each(|_| {
-                expect("output", occurrences(&meter.tool(command)?, text) > 0, true)
+                let output = meter.tool(command)?;
+                let output = String::from_utf8_lossy(&output);
+                if check(&output) { Ok(()) } else { Err(Error::Server(format!("got {output:?}"))) }
             })
         })
     }
