@@ -119,7 +119,8 @@ impl Deployment {
             self.set(at, "autopilot-size", &voters.to_string());
             self.set(at, "autopilot-peers", &urls.join(","));
             self.set(at, "autopilot-grace", "10s");
-            self.set(at, "autopilot-insecure", "true");
+            // The last release lacks this flag, and ignores the variable.
+            self.members[at].env.push(("ETCD_AUTOPILOT_INSECURE", "true".to_owned()));
             self.set(at, "found-once", "false");
         }
         if self.layout.replica() == Some(at) {
