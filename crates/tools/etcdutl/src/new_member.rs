@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quoin_backup::RESTORE_SCRATCH;
 use quoin_datadir::choice::withdraw_founding;
 use quoin_datadir::etcd_db::EtcdDbError;
 #[cfg(test)]
@@ -41,7 +42,7 @@ pub(crate) struct NewMember {
 }
 
 impl NewMember {
-    pub(crate) fn check_destination_empty(&self, fs: &dyn FileSystem) -> Result<(), String> {
+    fn check_destination_empty(&self, fs: &dyn FileSystem) -> Result<(), String> {
         let exists = |path: &Path| fs.exists(path).map_err(|error| failed("stat", path, &error));
         let (data_dir, wal_dir) = (&self.data_dir, &self.wal_dir);
         let is_empty = |names: Vec<String>| names.iter().all(|name| is_unused(fs, data_dir, name));
@@ -51,13 +52,34 @@ impl NewMember {
         check_no_wal(fs, wal_dir)
     }
 
-    /// Writes the member's files. On failure, removes everything that it created.
-    pub(crate) fn write(&self, fs: &Arc<dyn FileSystem>, store: &mut Store) -> Result<(), String> {
-        // Check again: reading the snapshot takes a while, and cleanup must remove only files that
-        // this restore created.
-        self.check_destination_empty(fs.as_ref())?;
-        remove_permission(fs.as_ref(), &self.data_dir)?;
-        self.write_files(fs, store)
+    /// Writes the member's files, with the store that `load` returns. On failure, removes everything
+    /// that it created.
+    ///
+    /// [`RESTORE_SCRATCH`] exists meanwhile, so that a server bootstraps no empty cluster here if
+    /// this process is killed.
+    pub(crate) fn write(
+        &self,
+        shared: &Arc<dyn FileSystem>,
+        load: impl FnOnce() -> Result<Store, String>,
+    ) -> Result<(), String> {
+        let fs = shared.as_ref();
+        self.check_destination_empty(fs)?;
+
+        let scratch = self.data_dir.join(RESTORE_SCRATCH);
+        let mut created = Created::default();
+        let written = created.directory(fs, &scratch).and_then(|()| {
+            let mut store = load()?;
+            // Check again: reading the snapshot takes a while, and cleanup must remove only files
+            // that this restore created.
+            self.check_destination_empty(fs)?;
+            remove_permission(fs, &self.data_dir)?;
+            self.write_files(shared, &mut store)
+        });
+        written.inspect_err(|_| created.remove(fs))?;
+
+        // Next to a member, the directory has no effect.
+        fs.remove(&scratch).ok();
+        Ok(())
     }
 
     /// Like `write`, for a data directory that is already known to have no member.
@@ -144,7 +166,12 @@ impl NewMember {
 
 /// Returns whether a restore may proceed despite the entry `name` of a data directory.
 pub(crate) fn is_unused(fs: &dyn FileSystem, data_dir: &Path, name: &str) -> bool {
-    name == LOST_AND_FOUND || name == "member" && has_only_permission(fs, data_dir)
+    match name {
+        LOST_AND_FOUND => true,
+        RESTORE_SCRATCH => fs.list(&data_dir.join(name)).is_ok_and(|names| names.is_empty()),
+        "member" => has_only_permission(fs, data_dir),
+        _ => false,
+    }
 }
 
 /// Fails unless `wal_dir` is absent or empty.

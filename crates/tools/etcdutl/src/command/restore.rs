@@ -1,6 +1,6 @@
 //! `snapshot restore`: creates a new member's data directory from a snapshot file.
 //!
-//! Invariant: nothing is written until the whole snapshot has been read and validated.
+//! Invariant: no file is written until the whole snapshot has been read and validated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -147,21 +147,29 @@ impl Restore {
     }
 
     fn run(&self, fs: &Arc<dyn FileSystem>) -> Result<(), String> {
-        self.member.check_destination_empty(fs.as_ref())?;
+        let NewMember { data_dir, wal_dir, .. } = &self.member;
+        let handover = self.has_config_file.then(|| Handover::plan(data_dir, Some(wal_dir)));
+
+        self.member.write(fs, || self.new_store(fs.as_ref()))?;
+        handover.flatten().as_ref().map_or(Ok(()), Handover::apply)?;
+        self.log("restored snapshot");
+        Ok(())
+    }
+
+    /// Returns the snapshot's state as that of the new cluster.
+    fn new_store(&self, fs: &dyn FileSystem) -> Result<Store, String> {
         self.log("restoring snapshot");
-        let store = self.load(fs.as_ref())?;
+        let store = self.load(fs)?;
         info!("read snapshot; later revisions are not restored",
             "revision" => store.revision(), "has-v2-keys" => store.view().v2().is_used());
         check_auth(&store, self.requires_auth)?;
-        let mut handover = None;
+
+        let members = &self.member.cluster.members;
         if self.has_config_file {
-            let NewMember { data_dir, wal_dir, cluster } = &self.member;
-            let is_from_file = self.has_members_from_file;
-            config_file::check_members(store.membership(), &cluster.members, is_from_file)?;
-            handover = Handover::plan(data_dir, Some(wal_dir));
+            config_file::check_members(store.membership(), members, self.has_members_from_file)?;
         }
 
-        let mut store = store.into_new_cluster_with_v2(self.member.cluster.members.clone());
+        let mut store = store.into_new_cluster_with_v2(members.clone());
         if self.bump > 0 {
             let moved = store.skip_revisions(self.bump);
             let revision = moved.map_err(|_| {
@@ -169,10 +177,7 @@ impl Restore {
             })?;
             info!("bumped the revision and marked it compacted", "revision" => revision);
         }
-        self.member.write(fs, &mut store)?;
-        handover.as_ref().map_or(Ok(()), Handover::apply)?;
-        self.log("restored snapshot");
-        Ok(())
+        Ok(store)
     }
 
     /// Verifies the snapshot's checksum and loads its state.

@@ -199,6 +199,28 @@ fn file_is_durable(fs: &MemFs) {
     fs.sync_dir(Path::new(".")).unwrap();
 }
 
+/// A server does not start next to the scratch directory.
+#[test]
+fn restore_that_is_killed_while_it_reads_blocks_a_start_and_can_be_repeated() {
+    let mut blocked = 0;
+    for limit in 0..500 {
+        let fs = saved();
+        fs.stop_after(fs.ops() + limit);
+        let is_done = restore(&fs, "--data-dir d").is_ok();
+
+        let fs = fs.crash(quoin_vfs::CrashMode::KeepAll);
+        if fs.list(Path::new("d")).unwrap_or_default() == [quoin_backup::RESTORE_SCRATCH] {
+            blocked += 1;
+            restore(&fs, "--data-dir d").unwrap();
+            assert_eq!(fs.list(Path::new("d")).unwrap(), ["member"]);
+        }
+        if is_done {
+            return assert!(blocked > 0);
+        }
+    }
+    panic!("the restore did not complete");
+}
+
 #[test]
 fn failed_restore_leaves_no_files() {
     let run = |faulty: &FaultFs| {
