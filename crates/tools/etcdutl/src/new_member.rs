@@ -52,8 +52,8 @@ impl NewMember {
         check_no_wal(fs, wal_dir)
     }
 
-    /// Writes the member's files, with the store that `load` returns. On failure, removes everything
-    /// that it created.
+    /// Writes the member's files, with the store that `load` returns. On failure, removes
+    /// everything that it created.
     ///
     /// [`RESTORE_SCRATCH`] exists meanwhile, so that a server bootstraps no empty cluster here if
     /// this process is killed.

@@ -78,10 +78,10 @@ fn rejoining_member_keeps_its_service_running() {
 
         let member = voters[1];
         site.kill(member);
-        site.members[member].env = vec![
+        site.members[member].env.extend([
             ("NOTIFY_SOCKET", path.display().to_string()),
             ("WATCHDOG_USEC", "1000000".to_owned()),
-        ];
+        ]);
         site.repair();
         site.until_ok(&["member", "remove", &format!("m{member}")]);
         site.wait_log(member, "closing etcd server");
