@@ -200,10 +200,8 @@ fn key_that_was_deleted_and_compacted_between_two_updates_stays_deleted() {
 #[test]
 fn small_change_writes_few_pages_and_none_writes_nothing() {
     let mut store = large_store();
-    let directory = "d".repeat(600);
     for number in 0..2000 {
         set_v2(&mut store, format!("/1/{number}"), 100);
-        set_v2(&mut store, format!("/1/{directory}/{number}"), 100);
         let lease_grant = Some(LeaseGrantRequest { id: number + 1, ttl: 60 });
         apply(&mut store, &InternalRaftRequest { lease_grant, ..Default::default() });
     }
@@ -212,15 +210,24 @@ fn small_change_writes_few_pages_and_none_writes_nothing() {
 
     put(&mut store, 1, 1);
     assert!(written_pages(&mut db, &store) <= 8);
-    for path in ["/1/1000".to_owned(), format!("/1/{directory}/1000")] {
-        set_v2(&mut store, path, 100);
-        let pages = written_pages(&mut db, &store);
-        assert!(pages <= 16, "{pages}");
-    }
+    set_v2(&mut store, "/1/1000".to_owned(), 100);
+    assert!(written_pages(&mut db, &store) <= 8);
 
     let before = content(&db);
     assert_eq!(update_at(&mut db, &store, 10 * MINUTE_MS), Updated::Nothing);
     assert!(content(&db) == before);
+}
+
+/// Long keys make the tree deep, so more branches change.
+#[test]
+fn change_in_a_v2_directory_with_a_long_name_writes_few_pages() {
+    let mut store = large_store();
+    let directory = "d".repeat(600);
+    (0..2000).for_each(|number| set_v2(&mut store, format!("/1/{directory}/{number}"), 100));
+    let mut db = locked_with(&handle(&new_fs()), &store);
+
+    set_v2(&mut store, format!("/1/{directory}/1000"), 100);
+    assert!(written_pages(&mut db, &store) <= 16);
 }
 
 /// The copy has the first pages from before a compaction, and the others from a minute later.
